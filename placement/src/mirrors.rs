@@ -10,9 +10,10 @@ mod health;
 mod review;
 mod secondary;
 
+use ledger::Mirror;
 use model::{
     ids::NodeId,
-    mirror::{CopyReport, CopyState, MirrorId},
+    mirror::{CopyReport, CopyState, MirrorId, Position},
 };
 
 use crate::view::{NodeStatus, NodeView, View};
@@ -41,6 +42,19 @@ pub fn live_copy(view: &View, node: NodeId, id: MirrorId) -> Option<&CopyReport>
 
 pub(crate) fn has_state(view: &View, node: NodeId, id: MirrorId, state: CopyState) -> bool {
     live_copy(view, node, id).is_some_and(|copy| copy.state == state)
+}
+
+/// The position that every current copy has reached. The last report of a node that is gone counts too.
+fn required_position(mirror: &Mirror, view: &View) -> Position {
+    let copies = mirror.holders().filter_map(|node| view.nodes.get(&node)?.mirror_copy(mirror.id));
+    mirror.required_position(copies.map(|copy| copy.acknowledged))
+}
+
+/// Whether a node's copy should have every acknowledged write, but lacks some (PROTOCOL mirror-position).
+pub fn went_back(mirror: &Mirror, view: &View, node: NodeId) -> bool {
+    let Some(copy) = live_copy(view, node, mirror.id).filter(|copy| copy.consistent) else { return false };
+    let is_standby = mirror.pair.in_sync && mirror.pair.secondary == Some(node);
+    copy.is_behind || is_standby && copy.reached.is_some_and(|it| it < required_position(mirror, view))
 }
 
 /// Whether the node is gone, or was removed.

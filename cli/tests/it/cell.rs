@@ -9,6 +9,7 @@ use std::{
 };
 
 use crate::support::{self, json};
+use ledger::level::{LEVEL, TEST_LEVEL};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -21,7 +22,7 @@ pub(crate) struct Node<'a> {
 impl<'a> Node<'a> {
     /// Starts the node's agent, and waits until it answers requests.
     fn start(dir: &'a Path, name: &'static str, args: &[&str], token: &str) -> Self {
-        Node::start_version(dir, name, "127.0.0.1:0", args, token, 1)
+        Node::start_version(dir, name, "127.0.0.1:0", args, token, LEVEL)
     }
 
     /// Starts the node's agent as a version that supports this ledger level.
@@ -169,7 +170,7 @@ fn two_nodes_form_a_cell_a_user_logs_in_and_one_node_leaves() {
     n1.end(Signal::SIGTERM);
 }
 
-/// Only a ledger of level 2 accepts this label.
+/// Only a ledger of `TEST_LEVEL` accepts this label.
 const TEST_LEVEL_LABEL: &str = "covey-test-level=yes";
 
 /// New kinds of ledger entries are used only when every node has known them for a day.
@@ -195,25 +196,26 @@ fn the_ledger_has_the_level_that_all_voters_know_while_a_cell_is_upgraded() {
             doctor["items"].as_array().unwrap().iter().find(|item| item["kind"] == "ledger_level").cloned();
         let named = found.map_or(0, |item| item["nodes"].as_array().unwrap().len());
         if count(&doctor["nodes"], &|node| node["voter"] == true) == voters && named == older {
-            return doctor["ledger_level"].as_u64().unwrap();
+            return doctor["ledger_level"].as_u64().unwrap() as u32;
         }
         sleep(Duration::from_millis(100));
     };
-    assert_eq!(level(&nodes[0], 3, 0), 1);
+    assert_eq!(level(&nodes[0], 3, 0), LEVEL);
     for upgraded in 1..=3 {
         let address = nodes[0].together(&names);
         nodes.remove(0).end(Signal::SIGTERM);
-        nodes.push(Node::start_version(dir, names[upgraded - 1], &address, &[], "", 2));
+        nodes.push(Node::start_version(dir, names[upgraded - 1], &address, &[], "", TEST_LEVEL));
         nodes.iter().for_each(|node| drop(node.together(&names)));
         if upgraded < 3 {
-            assert_eq!(level(&nodes[0], 3, 3 - upgraded), 1);
+            assert_eq!(level(&nodes[0], 3, 3 - upgraded), LEVEL);
             assert!(nodes[0].covey(&["label", "n1", &format!("step={upgraded}")]).status.success());
         }
     }
-    assert_eq!(level(&nodes[0], 3, 0), 1);
+    assert_eq!(level(&nodes[0], 3, 0), LEVEL);
     let refused = text(&nodes[0].covey(&["label", "n1", TEST_LEVEL_LABEL]));
     assert!(
-        refused.contains("needs ledger level 2") && refused.contains("covey cell upgrade --finish"),
+        refused.contains(&format!("needs ledger level {TEST_LEVEL}"))
+            && refused.contains("covey cell upgrade --finish"),
         "{refused}"
     );
 
@@ -225,11 +227,11 @@ fn the_ledger_has_the_level_that_all_voters_know_while_a_cell_is_upgraded() {
         let mut known: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         known["since_ms"] = (known["since_ms"].as_u64().unwrap() - 24 * 3_600_000).into();
         fs::write(path, known.to_string()).unwrap();
-        nodes.push(Node::start_version(dir, name, &address, &[], "", 2));
+        nodes.push(Node::start_version(dir, name, &address, &[], "", TEST_LEVEL));
         nodes.iter().for_each(|node| drop(node.together(&names)));
-        assert!(name == "n3" || level(&nodes[0], 3, 0) == 1);
+        assert!(name == "n3" || level(&nodes[0], 3, 0) == LEVEL);
     }
-    while level(&nodes[0], 3, 0) != 2 {
+    while level(&nodes[0], 3, 0) != TEST_LEVEL {
         sleep(Duration::from_millis(100));
     }
     assert!(nodes[0].covey(&["label", "n1", TEST_LEVEL_LABEL]).status.success());

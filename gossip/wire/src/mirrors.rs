@@ -3,7 +3,10 @@
 use std::{fmt, net::SocketAddr};
 
 use ledger::{Mirror, MirrorStep};
-use model::mirror::MirrorId;
+use model::{
+    ids::NodeId,
+    mirror::{Epoch, MirrorId, Position},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -11,10 +14,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MirrorRequest {
-    /// The primary's node asks the placer to propose a step. The response is `Changed` or `Rejected`.
+    /// The primary's node asks the placer to propose a step. The response is `Changed`, `Rejected` or `NotPlacer`.
     Change(MirrorStep),
     /// The primary's node asks the secondary's node where to connect. The response is `Endpoint`.
-    Endpoint { id: MirrorId },
+    Endpoint {
+        id: MirrorId,
+        /// The newest epoch whose start the sender knows to be recorded (PROTOCOL mirror-divergence).
+        #[serde(default)]
+        begun: Epoch,
+    },
+    /// The primary's node asks the secondary's node what its copy knows to be acknowledged. The response is `Acknowledged`.
+    Acknowledged { id: MirrorId },
     /// Asks the primary's node how far the comparison of the copies is. With `start`, the node first begins
     /// a new comparison, after which `repair` overwrites a secondary that differs. The response is `Verification`.
     Verify { id: MirrorId, start: bool, repair: bool },
@@ -29,8 +39,12 @@ pub enum MirrorResponse {
     Changed(Option<Box<Mirror>>),
     /// The ledger has rejected a `Create` for this reason. After a refusal, the outcome would be unknown.
     Rejected(String),
+    /// The step was not proposed, because this other node is the placer. A sender of version 2.0 cannot decode this response,
+    /// and retries as it does after a refusal.
+    NotPlacer(NodeId),
     Endpoint(Endpoint),
     Verification(Verification),
+    Acknowledged(Position),
 }
 
 /// Where a secondary's process accepts its primary.

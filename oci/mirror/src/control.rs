@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use mirror_core::VerificationMode;
 use parking_lot::{Condvar, Mutex};
 
 use crate::{
@@ -25,7 +26,7 @@ pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) trait Controlled: Send + Sync {
     fn published(&self) -> &Published;
     fn update(&self, orders: &Orders);
-    fn verify(&self, repair: bool) -> Result<(), String>;
+    fn verify(&self, mode: VerificationMode) -> Result<(), String>;
     /// Flushes the copy, and accepts no more writes.
     fn stop(&self) -> Result<(), String>;
 }
@@ -102,7 +103,9 @@ fn handle(call: &Call, copy: &dyn Controlled) -> Response {
         Call::Wait(known) => {
             changed.wait_while_for(&mut status.lock(), |status| status == known, MAX_WAIT);
         }
-        Call::Verify { repair } => copy.verify(*repair)?,
+        Call::Verify { repair: true, .. } => copy.verify(VerificationMode::Repair)?,
+        Call::Verify { in_background: true, .. } => copy.verify(VerificationMode::Background)?,
+        Call::Verify { .. } => copy.verify(VerificationMode::Check)?,
         Call::Stop => {
             copy.stop()?;
             exit::record(&End::Stopped);

@@ -17,13 +17,15 @@ use std::{
     time::Duration,
 };
 
-use mirror_core::Stored;
+use mirror_core::{Stored, VerificationMode};
+use model::mirror::Progress;
 use nix::mount::{MntFlags, umount2};
 
 use crate::{
     DROP_UNFLUSHED_VARIABLE, SUBCOMMAND, disk,
     files::{self, Store},
     lock::Process,
+    mark,
     orders::{Call, End, Orders, Response, Role, Status},
 };
 
@@ -83,12 +85,20 @@ impl CopyDir {
         // `mkfs` may have punched holes.
         disk::allocate(&image, image.metadata()?.len())?;
         image.sync_all()?;
-        Store::open(&self.dir)?.write(Stored { consistent: true, baseline: None, ..self.stored()? })
+        // The progress still has the epoch of a state that was damaged.
+        let epoch =
+            self.stored().unwrap_or_default().epoch.max(self.progress()?.unwrap_or_default().reached.epoch);
+        Store::open(&self.dir)?.write(Stored { epoch, consistent: true, baseline: None })
     }
 
     /// The durable state. Fails with `NotFound` if the copy was never allocated.
     pub fn stored(&self) -> io::Result<Stored> {
         files::stored(&self.dir)
+    }
+
+    /// How far the copy has got, or `None` if it stores no progress. Fails with `NotFound` if the disk image is missing.
+    pub fn progress(&self) -> io::Result<Option<Progress>> {
+        mark::read(&self.image())
     }
 
     /// The size of the disk image. Fails with `NotFound` if it is missing.
@@ -152,9 +162,10 @@ impl CopyDir {
     }
 
     /// Makes a primary compare the copies, unless it is doing so. Fails if the secondary is not in sync.
-    /// With `repair`, a secondary that differs is overwritten.
-    pub fn verify(&self, repair: bool) -> io::Result<Status> {
-        self.call(&Call::Verify { repair }, CALL_TIMEOUT)
+    pub fn verify(&self, mode: VerificationMode) -> io::Result<Status> {
+        let repair = mode == VerificationMode::Repair;
+        let in_background = mode == VerificationMode::Background;
+        self.call(&Call::Verify { repair, in_background }, CALL_TIMEOUT)
     }
 
     /// Flushes and ends the process, if there is one. A primary first waits a few seconds until nothing has the served

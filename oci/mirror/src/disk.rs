@@ -17,6 +17,7 @@ use std::{
 };
 
 use mirror_core::{DiskError, Stored};
+use model::mirror::Progress;
 use nix::{
     errno::Errno,
     fcntl::{FallocateFlags, PosixFadviseAdvice, fallocate, posix_fadvise},
@@ -26,7 +27,7 @@ use nix::{
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
-use crate::files::Store;
+use crate::{files::Store, mark};
 
 /// The mirrored file system has its own cache, so the disk image's is dropped after this much I/O. That also starts
 /// the writeback, which keeps flushes short. Direct I/O would instead make each write wait for the disk.
@@ -173,7 +174,15 @@ impl Disk {
         Ok(())
     }
 
+    /// The sector of the progress reads as zeros.
     pub(crate) fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.read_file(offset, buffer)?;
+        let hidden = mark::overlap(offset, buffer.len());
+        buffer[..hidden].fill(0);
+        Ok(())
+    }
+
+    fn read_file(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let _operation = self.operations.begin();
         self.cached_bytes.fetch_add(buffer.len() as u64, Ordering::Relaxed);
         let Some(volatile) = &self.volatile else { return self.file.read_exact_at(buffer, offset) };
@@ -188,7 +197,13 @@ impl Disk {
         Ok(())
     }
 
+    /// Leaves the sector of the progress unchanged.
     pub(crate) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let skipped = mark::overlap(offset, data.len());
+        self.write_file(offset + skipped as u64, &data[skipped..])
+    }
+
+    fn write_file(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let written = self.write_to_cache(offset, data);
         self.is_dirty.store(true, Ordering::SeqCst);
         written
@@ -257,6 +272,7 @@ impl Disk {
 pub(crate) struct Storage {
     pub(crate) disk: Arc<Disk>,
     pub(crate) store: Store,
+    pub(crate) progress: Option<Progress>,
 }
 
 pub(crate) fn disk_error(error: io::Error) -> DiskError {
@@ -290,6 +306,16 @@ impl mirror_core::Disk for Storage {
 
     fn store(&mut self, stored: &Stored) -> Result<(), DiskError> {
         self.store.write(*stored).map_err(disk_error)
+    }
+
+    fn progress(&self) -> Option<Progress> {
+        self.progress
+    }
+
+    fn mark(&mut self, progress: Option<Progress>) -> Result<(), DiskError> {
+        mark::encode(progress).and_then(|sector| self.disk.write_file(0, &sector)).map_err(disk_error)?;
+        self.progress = progress;
+        Ok(())
     }
 
     fn hash(data: &[u8]) -> [u8; 32] {

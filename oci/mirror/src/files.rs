@@ -23,7 +23,7 @@ const STATE: &str = "state";
 const END: &str = "end";
 pub(crate) const FUSE_DEVICE: &str = "/dev/fuse";
 
-const SECTOR_BYTES: usize = 512;
+pub(crate) const SECTOR_BYTES: usize = 512;
 const MAX_LINE_BYTES: u64 = 16 << 10;
 
 /// The open file of the durable state.
@@ -38,7 +38,11 @@ impl Store {
     }
 
     pub(crate) fn open(dir: &Path) -> io::Result<Store> {
-        let file = File::options().write(true).open(dir.join(STATE))?;
+        let file = create(&dir.join(STATE))?;
+        // Damage may have made the file longer than what a write replaces.
+        if file.metadata()?.len() > SECTOR_BYTES as u64 {
+            file.set_len(SECTOR_BYTES as u64)?;
+        }
         // The last process may have been killed between a write and its flush.
         file.sync_data()?;
         Ok(Store(file))
@@ -65,12 +69,14 @@ impl EndFile {
     }
 }
 
+/// A damaged state reads as that of a new copy, which only a resync or the agent makes usable again.
 pub(crate) fn stored(dir: &Path) -> io::Result<Stored> {
-    read_sector(&dir.join(STATE))
+    let sector = read_sector(&dir.join(STATE))?;
+    Ok(serde_json::from_slice(&sector).unwrap_or_default())
 }
 
 pub(crate) fn last_end(dir: &Path) -> Option<End> {
-    read_sector(&dir.join(END)).ok()?
+    serde_json::from_slice(&read_sector(&dir.join(END)).ok()?).ok()?
 }
 
 /// Opens a file for writing, and keeps what it contains.
@@ -84,16 +90,12 @@ fn write_sector(file: &File, value: &impl Serialize) -> io::Result<()> {
     file.write_all_at(&sector, 0)
 }
 
-fn read_sector<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
+fn read_sector(path: &Path) -> io::Result<Vec<u8>> {
     loop {
         let sector = fs::read(path)?;
-        if sector.is_empty() {
-            // A crash has interrupted the file's creation.
-            return Err(io::ErrorKind::NotFound.into());
-        }
         // A read can see half of a simultaneous write.
         if sector == fs::read(path)? {
-            return Ok(serde_json::from_slice(&sector)?);
+            return Ok(sector);
         }
     }
 }

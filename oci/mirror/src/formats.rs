@@ -3,18 +3,26 @@
 
 use std::{env, fs, io};
 
-use mirror_core::{Baseline, Digest, Pair, PairChange, Request, Response, Stored};
-use model::{ids::NodeId, mirror::Epoch};
+use mirror_core::{Baseline, Digest, Greeting, Pair, PairChange, Request, Response, Stored};
+use model::{
+    ids::NodeId,
+    mirror::{Epoch, Position, Progress},
+};
 use serde::Serialize;
 
 use crate::{
     frames::{self, Inbox},
     handshake::{Challenges, MAGIC, Side},
+    mark,
     orders::{self, Call, End, Endpoint, Orders, Role, Status, Verification},
 };
 
 const TRACKED: Baseline = Baseline::Tracked { epoch: Epoch(7), serial: 2 };
 const STORED: Stored = Stored { epoch: Epoch(7), consistent: true, baseline: Some(TRACKED) };
+const PROGRESS: Progress = Progress {
+    reached: Position { epoch: Epoch(7), writes: 9 },
+    acknowledged: Position { epoch: Epoch(7), writes: 8 },
+};
 
 fn assert_golden(name: &str, lines: &[String]) {
     let path = format!("{}/tests/golden/{name}.txt", env!("CARGO_MANIFEST_DIR"));
@@ -40,7 +48,10 @@ fn the_files_keep_their_format() {
         End::DiskError("why".into()),
         End::Failed("why".into()),
     ];
-    assert_golden("files", &[json(&states), json(&ends)].concat());
+    assert_golden(
+        "files",
+        &[json(&states), json(&ends), vec![hex::encode(mark::encode(Some(PROGRESS)).unwrap())]].concat(),
+    );
 }
 
 #[test]
@@ -56,6 +67,7 @@ fn the_control_socket_keeps_its_format() {
         request: Some(orders::Request { revision: 9, change: PairChange::MarkInSync }),
         endpoint: Some(endpoint),
         connected: true,
+        awaits_primary: false,
         resync_percent: Some(50),
         verification: Some(Verification::Interrupted),
         problem: Some("why".into()),
@@ -66,7 +78,7 @@ fn the_control_socket_keeps_its_format() {
             Call::Status,
             Call::Update(orders),
             Call::Wait(status.clone()),
-            Call::Verify { repair: true },
+            Call::Verify { repair: true, in_background: false },
             Call::Stop,
             Call::Abort,
         ]),
@@ -92,13 +104,15 @@ fn the_connection_keeps_its_format() {
         Request::Checkpoint,
         Request::Flush,
         Request::Seal,
+        Request::FlushAt(PROGRESS),
     ] {
         let frame = frames::request_frame(request.clone()).unwrap().concat();
         assert_eq!(Inbox::new(&frame[..]).request().unwrap(), request);
         lines.push(format!("{} {request:?}", hex::encode(frame)));
     }
     for response in [
-        Response::Welcome(STORED),
+        Response::Welcome(Greeting { stored: STORED, progress: None }),
+        Response::Welcome(Greeting { stored: STORED, progress: Some(PROGRESS) }),
         Response::Fenced,
         Response::Compared { differing: 5 },
         Response::Done,

@@ -1,7 +1,9 @@
 //! The fuzz target `mirror`.
 
-use mirror_core::{Action, Disk, DiskError, FlushId, LinkId, Pair, Primary, Secondary, Stored, TICK_MS};
-use model::ids::NodeId;
+use mirror_core::{
+    Action, Disk, DiskError, FlushId, LinkId, Pair, Primary, Secondary, Stored, TICK_MS, VerificationMode,
+};
+use model::{ids::NodeId, mirror::Progress};
 
 use crate::{
     files,
@@ -27,7 +29,7 @@ pub fn fuzz(input: &[u8]) {
 }
 
 fn receive_requests(input: &[u8], stored: Stored) {
-    let mut secondary = Secondary::new(Memory(vec![1; INITIAL_BYTES]), stored);
+    let mut secondary = Secondary::new(Memory::new(), stored);
     let mut inbox = Inbox::new(input);
     while let Ok(request) = inbox.request() {
         let epoch = secondary.stored().epoch;
@@ -40,7 +42,7 @@ fn receive_requests(input: &[u8], stored: Stored) {
 /// The primary writes and flushes after each response, so that it always waits for further ones.
 fn receive_responses(input: &[u8], stored: Stored) {
     let pair = Pair { secondary: Some(SECONDARY), ..Pair::new(NodeId(1)) };
-    let Ok(mut primary) = Primary::start(Memory(vec![1; INITIAL_BYTES]), stored, pair) else { return };
+    let Ok(mut primary) = Primary::start(Memory::new(), stored, pair) else { return };
     let mut inbox = Inbox::new(input);
     let mut step = 0;
     while let Ok(response) = inbox.response() {
@@ -57,7 +59,7 @@ fn receive_responses(input: &[u8], stored: Stored) {
         primary.tick(step * TICK_MS);
         if let Some(pair) = primary.request().and_then(|it| primary.pair().changed(it.revision, it.change)) {
             primary.observe(pair);
-            primary.verify(true);
+            primary.verify(VerificationMode::Repair);
         }
         while let Some(action) = primary.next_action() {
             if action == Action::Sync {
@@ -69,23 +71,32 @@ fn receive_responses(input: &[u8], stored: Stored) {
 }
 
 /// A disk image that panics at any access beyond its end.
-struct Memory(Vec<u8>);
+struct Memory {
+    data: Vec<u8>,
+    progress: Option<Progress>,
+}
+
+impl Memory {
+    fn new() -> Memory {
+        Memory { data: vec![1; INITIAL_BYTES], progress: Some(Progress::default()) }
+    }
+}
 
 impl Disk for Memory {
     const CHUNK_BYTES: u64 = 512;
 
     fn bytes(&self) -> u64 {
-        self.0.len() as u64
+        self.data.len() as u64
     }
 
     fn read(&mut self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
-        let data = &self.0[offset as usize..][..buffer.len()];
+        let data = &self.data[offset as usize..][..buffer.len()];
         buffer.copy_from_slice(data);
         Ok(())
     }
 
     fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
-        self.0[offset as usize..][..data.len()].copy_from_slice(data);
+        self.data[offset as usize..][..data.len()].copy_from_slice(data);
         Ok(())
     }
 
@@ -97,7 +108,7 @@ impl Disk for Memory {
         if bytes > MAX_BYTES {
             return Err(DiskError("the disk is full".into()));
         }
-        self.0.resize(bytes as usize, 0);
+        self.data.resize(bytes as usize, 0);
         Ok(())
     }
 
@@ -106,6 +117,15 @@ impl Disk for Memory {
     }
 
     fn store(&mut self, _: &Stored) -> Result<(), DiskError> {
+        Ok(())
+    }
+
+    fn progress(&self) -> Option<Progress> {
+        self.progress
+    }
+
+    fn mark(&mut self, progress: Option<Progress>) -> Result<(), DiskError> {
+        self.progress = progress;
         Ok(())
     }
 

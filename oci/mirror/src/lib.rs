@@ -17,12 +17,13 @@ mod frames;
 mod fuzzing;
 mod handshake;
 mod lock;
+mod mark;
 mod orders;
 mod primary;
 mod process;
 mod secondary;
 
-pub use mirror_core::Stored;
+pub use mirror_core::{Stored, VerificationMode};
 
 pub use self::{
     copy_dir::{CopyDir, obstacle},

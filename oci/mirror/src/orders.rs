@@ -69,6 +69,9 @@ pub struct Status {
     pub endpoint: Option<Endpoint>,
     /// Whether the other copy is connected. If not, a primary may need a new endpoint.
     pub connected: bool,
+    /// Whether a secondary is not known to be current, because no connected primary has accepted its position.
+    #[serde(default)]
+    pub awaits_primary: bool,
     pub resync_percent: Option<u8>,
     /// The latest comparison of the copies.
     pub verification: Option<Verification>,
@@ -116,7 +119,11 @@ pub(crate) enum Call {
     Status,
     Update(Orders),
     Wait(Status),
-    Verify { repair: bool },
+    Verify {
+        repair: bool,
+        #[serde(default)]
+        in_background: bool,
+    },
     Stop,
     Abort,
 }

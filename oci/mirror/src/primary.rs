@@ -18,7 +18,8 @@ use std::{
 
 use fuser::{Errno, Notifier, ReplyEmpty};
 use mirror_core::{
-    Action, FlushId, PairChange, PairRequest, Primary, SILENCE_MS, TICK_MS, VerificationState,
+    Action, FlushId, PairChange, PairRequest, Primary, SILENCE_MS, TICK_MS, VerificationMode,
+    VerificationState,
 };
 use model::ids::NodeId;
 use parking_lot::{Condvar, Mutex};
@@ -117,6 +118,7 @@ impl State {
             request: self.core.request().map(|PairRequest { revision, change }| Request { revision, change }),
             endpoint: None,
             connected: self.core.link().is_some(),
+            awaits_primary: false,
             resync_percent: self.core.resync_percent(),
             verification: self.core.verification().map(summary),
             problem: problem.or_else(|| self.core.problem().map(|problem| problem.to_string())),
@@ -239,9 +241,9 @@ impl Controlled for Shell {
         self.publish(&mut state);
     }
 
-    fn verify(&self, repair: bool) -> Result<(), String> {
+    fn verify(&self, mode: VerificationMode) -> Result<(), String> {
         let mut state = self.state.lock();
-        let has_started = state.core.verify(repair);
+        let has_started = state.core.verify(mode);
         self.settle(&mut state);
         self.publish(&mut state);
         has_started.then_some(()).ok_or_else(|| "the secondary is not in sync".into())

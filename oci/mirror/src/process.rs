@@ -30,7 +30,7 @@ use crate::{
     disk::{Disk, Storage},
     exit,
     files::{self, EndFile, Store},
-    lock,
+    lock, mark,
     orders::{End, Role},
     primary, secondary,
 };
@@ -115,7 +115,8 @@ fn run(dir: &Path, role: Role) -> Result<Infallible, End> {
 fn open(dir: &Path) -> io::Result<(Storage, Stored)> {
     let drops_unflushed = env::var_os(DROP_UNFLUSHED_VARIABLE).is_some_and(|value| value == "1");
     let disk = Arc::new(Disk::open(&dir.join(files::IMAGE), drops_unflushed)?);
-    Ok((Storage { disk, store: Store::open(dir)? }, files::stored(dir)?))
+    let progress = mark::read(&dir.join(files::IMAGE))?;
+    Ok((Storage { disk, store: Store::open(dir)?, progress }, files::stored(dir)?))
 }
 
 fn listen(dir: &Path) -> io::Result<UnixListener> {

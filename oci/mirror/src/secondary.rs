@@ -10,7 +10,9 @@ use std::{
     time::Duration,
 };
 
-use mirror_core::{HEARTBEAT_MS, LinkId, Rejection, Request, Response, SILENCE_MS, Secondary};
+use mirror_core::{
+    HEARTBEAT_MS, LinkId, Rejection, Request, Response, SILENCE_MS, Secondary, VerificationMode,
+};
 use nix::sys::socket::{setsockopt, sockopt::IpFreebind};
 use parking_lot::Mutex;
 use socket2::{Domain, Socket, Type};
@@ -56,6 +58,7 @@ impl State {
             request: None,
             endpoint: Some(endpoint),
             connected: self.link.is_some(),
+            awaits_primary: self.link.is_none() || !self.core.is_following(),
             resync_percent: None,
             verification: None,
             problem: None,
@@ -186,7 +189,7 @@ impl Controlled for Shell {
 
     fn update(&self, _: &Orders) {}
 
-    fn verify(&self, _repair: bool) -> Result<(), String> {
+    fn verify(&self, _: VerificationMode) -> Result<(), String> {
         Err("only the primary can compare the copies".into())
     }
 

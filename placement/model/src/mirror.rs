@@ -34,6 +34,30 @@ pub struct MirrorId(pub u64);
 )]
 pub struct Epoch(pub u64);
 
+/// A point in the history of a disk image. Positions are ordered by epoch first (PROTOCOL mirror-position).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct Position {
+    pub epoch: Epoch,
+    /// How many writes the primary of that epoch had made.
+    pub writes: u64,
+}
+
+/// How far a copy has got. The copy stores this with its data, so both go back in time together.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The position of the last flush that the copy has begun.
+    pub reached: Position,
+    /// The position of the last flush that the copy knows to be acknowledged. Every current copy has reached it.
+    pub acknowledged: Position,
+}
+
+impl Progress {
+    /// The progress of a copy that stores none, such as one of covey 2.0.0. Only its epoch can show that it is old.
+    pub fn assumed(epoch: Epoch) -> Progress {
+        Progress { reached: Position { epoch, writes: u64::MAX }, acknowledged: Position::default() }
+    }
+}
+
 /// The state of one copy, as its node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CopyReport {
@@ -53,6 +77,15 @@ pub struct CopyReport {
     pub problem: Option<String>,
     /// A container image that a secondary still lacks to run the tasks: its name, and why the fetch fails if it does.
     pub awaited_image: Option<String>,
+    /// How far the copy has got. `None` while it takes writes, because the position would be outdated on arrival.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reached: Option<Position>,
+    /// The last flush that the copy knows to be acknowledged.
+    #[serde(default)]
+    pub acknowledged: Position,
+    /// The node knows that the copy has gone back in time. A primary then reports the state `Failed`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_behind: bool,
 }
 
 /// What a node does with a copy.
@@ -67,6 +100,6 @@ pub enum CopyState {
     Released,
     /// The copy is the secondary, and accepts the primary's writes.
     Receiving,
-    /// The disk image is missing, cannot be allocated, or has returned an error.
+    /// The disk image is missing, cannot be allocated, has returned an error, or has gone back in time.
     Failed,
 }

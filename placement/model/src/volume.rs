@@ -40,6 +40,8 @@ pub enum Unavailability {
     InDoubt,
     /// The volumes are mirrored, but a failover would leave other data of the task, its sidecars or its alloc behind.
     PartlyMirrored,
+    /// The primary of mirrored volumes has gone back in time, and no other copy can take over.
+    WentBack,
 }
 
 /// One way to end the wait for a volume.
@@ -66,6 +68,12 @@ impl UnavailableVolume {
                 "covey volume ls".into(),
                 "start the nodes of both copies, so that covey can compare them".into(),
             )),
+            Unavailability::WentBack => Some(way(
+                "covey volume ls".into(),
+                format!(
+                    "bring back an in-sync copy, or the newest disk of {node}: the task then has all its data"
+                ),
+            )),
             Unavailability::NodeGone => Some(way(
                 format!("covey report events --about {node}"),
                 format!("wait for {node}, or start it again: the task then continues with its data"),
@@ -86,6 +94,10 @@ impl UnavailableVolume {
             Unavailability::OutOfSync => Some(way(
                 format!("covey volume promote {key}"),
                 "show the other copy's age; with --accept-loss, use it and lose the newer writes".into(),
+            )),
+            Unavailability::WentBack => Some(way(
+                format!("covey volume promote {key}"),
+                "show the older copies; with --accept-loss, use one and lose the newer writes".into(),
             )),
             Unavailability::PartlyMirrored => Some(way(
                 format!("covey volume promote {key}"),

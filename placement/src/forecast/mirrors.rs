@@ -84,6 +84,9 @@ fn report_change(view: &mut View, before: &Mirror, after: &Mirror) {
             resync_percent: None,
             problem: None,
             awaited_image: None,
+            reached: None,
+            acknowledged: after.acknowledged,
+            is_behind: false,
         });
     }
 }

@@ -13,7 +13,7 @@ use model::{
 
 use super::{
     fit::{Claim, Needs},
-    has_state, is_lost, live_copy, live_node, node_name,
+    has_state, is_lost, live_copy, live_node, node_name, went_back,
 };
 use crate::{
     intent::{Intent, Mirrored},
@@ -40,7 +40,8 @@ pub(crate) fn standby(mirror: &Mirror, view: &View) -> Option<NodeId> {
     // A promotion makes the other copy out of sync, so it must not go to a node that cannot serve.
     let node =
         live_node(view, id).filter(|node| !node.is_shutting_down() && node.mirror_obstacle().is_none())?;
-    node.mirror_copy(mirror.id).is_some_and(is_intact).then_some(id)
+    let is_current = node.mirror_copy(mirror.id).is_some_and(is_intact) && !went_back(mirror, view, id);
+    is_current.then_some(id)
 }
 
 pub(crate) fn access(mirrored: &Mirrored, view: &View) -> Access {
@@ -51,7 +52,9 @@ pub(crate) fn access(mirrored: &Mirrored, view: &View) -> Access {
     }
     let has_failed = has_state(view, pair.primary, mirror.id, CopyState::Failed);
     let is_down = has_failed || is_lost(view, pair.primary);
-    if (is_down || has_stepped_back(mirrored, view))
+    // The secondary may be the damaged copy, and the resync after a failover would overwrite the other one.
+    let copies_differ = mirror.differing_bytes().is_some();
+    if (is_down && !copies_differ || has_stepped_back(mirrored, view))
         && !mirrored.is_pinned
         && let Some(node) = standby(mirror, view)
     {
@@ -62,7 +65,11 @@ pub(crate) fn access(mirrored: &Mirrored, view: &View) -> Access {
     }
     let mut others = mirror.holders().filter(|node| *node != pair.primary);
     let has_other = others.any(|node| live_copy(view, node, mirror.id).is_some_and(is_intact));
-    Access::Unavailable(if has_other && !pair.in_sync {
+    let is_in_sync =
+        pair.in_sync && !copies_differ && !pair.secondary.is_some_and(|node| went_back(mirror, view, node));
+    Access::Unavailable(if went_back(mirror, view, pair.primary) {
+        Unavailability::WentBack
+    } else if has_other && !is_in_sync {
         Unavailability::OutOfSync
     } else if has_other && mirrored.is_pinned {
         Unavailability::PartlyMirrored

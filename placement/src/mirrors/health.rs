@@ -12,7 +12,7 @@ use model::{ids::NodeId, job::quantity::format_bytes, mirror::CopyState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{fit::Needs, handover, is_lost, live_copy, live_node, standby, start_problem};
+use super::{fit::Needs, handover, is_lost, live_copy, live_node, standby, start_problem, went_back};
 use crate::{
     intent::{Intent, Mirrored},
     view::{NodeStatus, View},
@@ -26,7 +26,7 @@ pub enum MirrorState {
     InSync,
     /// The secondary is catching up. There is no failover until it has finished.
     Resyncing,
-    /// At most one copy is usable.
+    /// At most one copy is usable, or the copies differ.
     Degraded,
 }
 
@@ -44,6 +44,8 @@ pub struct MirrorHealth {
     pub used_percent: Option<u8>,
     /// Why the mirror is degraded. In another state it is a lesser problem, such as a disk image that cannot grow.
     pub reason: Option<String>,
+    /// Set if the last comparison has found that the copies differ.
+    pub differing_bytes: Option<u64>,
 }
 
 /// Combines the ledger's record of a mirror with what its nodes report.
@@ -78,6 +80,7 @@ pub fn health(mirror: &Mirror, intent: &Intent, view: &View) -> MirrorHealth {
         size_bytes: primary.map(|copy| copy.bytes).filter(|bytes| *bytes > 0).unwrap_or(mirror.bytes),
         used_percent: primary.and_then(|copy| copy.used_percent),
         reason,
+        differing_bytes: mirror.differing_bytes(),
     }
 }
 
@@ -122,11 +125,16 @@ fn defect(mirror: &Mirror, view: &View) -> Option<String> {
              node is back or declared off with `covey cell recover --off`".into());
     }
     let Some(secondary) = pair.secondary else { return Some(why_no_secondary(mirror, view)) };
-    copy_defect(mirror, view, secondary, "secondary").or_else(|| {
-        let is_usable = live_copy(view, secondary, mirror.id).is_some_and(|copy| copy.consistent);
-        (pair.in_sync && !is_usable)
-            .then(|| format!("{} has not reported a complete copy", node_name(view, secondary)))
-    })
+    let is_complete = live_copy(view, secondary, mirror.id).is_some_and(|copy| copy.consistent);
+    let name = node_name(view, secondary);
+    copy_defect(mirror, view, secondary, "secondary")
+        .or_else(|| {
+            (pair.in_sync && !is_complete).then(|| format!("{name} has not reported a complete copy"))
+        })
+        .or_else(|| {
+            let size = format_bytes(mirror.differing_bytes()?);
+            Some(format!("the copies on {} and {name} differ in {size}", node_name(view, pair.primary)))
+        })
 }
 
 /// The name of a replaced secondary's node that still has a complete copy.
@@ -146,6 +154,9 @@ fn copy_defect(mirror: &Mirror, view: &View, id: NodeId, role: &str) -> Option<S
         NodeStatus::Gone => return Some(format!("the {role}'s node {name} is gone")),
         NodeStatus::Live => {}
         _ => return Some(format!("the {role}'s node {name} has no connection to the placer")),
+    }
+    if went_back(mirror, view, id) {
+        return Some(format!("the {role} on {name} has gone back in time, and lacks acknowledged writes"));
     }
     let copy = live_copy(view, id, mirror.id);
     if let Some(copy) = copy.filter(|copy| copy.state == CopyState::Failed) {

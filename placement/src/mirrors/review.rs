@@ -5,10 +5,10 @@ use alloc::{
     vec::Vec,
 };
 
-use ledger::{MirrorChange, MirrorStep, PairChange};
+use ledger::{Mirror, MirrorChange, MirrorStep, PairChange};
 use model::{
     ids::NodeId,
-    mirror::{CopyState, MirrorId},
+    mirror::{CopyState, MirrorId, Position},
     obstacle::Infeasible,
     volume::VolumeKey,
 };
@@ -17,7 +17,7 @@ use super::{
     Access, access,
     failover::{can_confirm, reason_to_delay},
     fit::{Claim, Needs},
-    handover, has_state, is_frozen, live_node,
+    handover, has_state, is_frozen, live_node, required_position,
     secondary::{Choice, REBUILD_AFTER_MS, patience_ms},
     standby,
 };
@@ -30,12 +30,18 @@ use crate::{
 const RELEASE_TIMEOUT_MS: u64 = 2 * 60_000;
 /// After that, the tasks run for this long before the next attempt.
 const HANDOVER_PAUSE_MS: u64 = 10 * 60_000;
+/// The ledger records the position of a busy mirror this often.
+const RECORD_INTERVAL_MS: u64 = 10_000;
+/// With many mirrors the interval grows, so that they add at most ten entries a second.
+const RECORD_MS_PER_MIRROR: u64 = 100;
 
 /// Decides the changes of mirrors. It remembers how long problems have lasted, so a new placer waits anew.
 #[derive(Debug, Clone, Default)]
 pub struct Reviewer {
     /// The round trips from the placer to the nodes, in microseconds. Empty if all nodes are close.
     pub round_trips_us: BTreeMap<NodeId, u64>,
+    /// Whether the ledger's level allows it to record positions.
+    pub records_positions: bool,
     /// When each wait began, in monotonic milliseconds. A wait that a review does not renew is over.
     waits: BTreeMap<(MirrorId, Wait), u64>,
     /// The mirrors for which the last review has chosen a secondary or begun a handover.
@@ -50,6 +56,8 @@ enum Wait {
     Failover,
     Release,
     NextHandover,
+    /// The copies have got beyond this position, which the ledger has.
+    Record(Position),
 }
 
 /// The result of a review.
@@ -78,10 +86,12 @@ impl Reviewer {
             leaving: BTreeSet::new(),
             awaits_handover: false,
         };
-        let step = |it: &Mirrored| {
-            Some(MirrorStep { change: round.decide(it)?, key: it.key.clone(), id: it.mirror.id })
-        };
-        let steps = all.into_iter().filter_map(step).chain(discarded(intent, view)).collect();
+        let mut steps = Vec::new();
+        for it in all {
+            let changes = round.record_position(&it.mirror).into_iter().chain(round.decide(it));
+            steps.extend(changes.map(|change| MirrorStep { key: it.key.clone(), id: it.mirror.id, change }));
+        }
+        steps.extend(discarded(intent, view));
         let Round { waits, placed, leaving, awaits_handover, .. } = round;
         self.waits = waits;
         self.decided = &placed | &leaving;
@@ -160,6 +170,20 @@ impl Round<'_> {
         change
             .or_else(|| should_move.then(|| self.begin_handover(&needs)).flatten())
             .or_else(|| self.grow(&needs))
+    }
+
+    /// PROTOCOL mirror-position. Without a serving primary this is urgent, because the nodes that have reported the
+    /// position may return with older disks.
+    fn record_position(&mut self, mirror: &Mirror) -> Option<MirrorChange> {
+        let position = required_position(mirror, self.view);
+        if !self.earlier.records_positions || position == mirror.acknowledged {
+            return None;
+        }
+        let interval_ms =
+            RECORD_INTERVAL_MS.max(RECORD_MS_PER_MIRROR * self.intent.mirrors.iter().len() as u64);
+        let is_due = self.waited_ms(mirror.id, Wait::Record(mirror.acknowledged)) >= interval_ms
+            || !has_state(self.view, mirror.pair.primary, mirror.id, CopyState::Serving);
+        is_due.then_some(MirrorChange::Acknowledged(position))
     }
 
     /// Begins or renews a wait, and returns how long it has lasted.

@@ -57,7 +57,10 @@ use crate::{
         removal::RemovalReason,
     },
     addons::{
-        alerts::{ReceiverReason, rules::RuleReason},
+        alerts::{
+            ReceiverReason,
+            rules::{RuleReason, level_of_rules},
+        },
         backups::BackupReason,
         domains::DomainReason,
         secrets::SecretReason,
@@ -646,7 +649,12 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Command::Label { labels, .. } if labels.contains_key(TEST_LABEL) => TEST_LEVEL,
-            Command::Submit { document, .. } => JOB.level_of(document),
+            Command::Clock(_) => level::LEVEL_2_1,
+            Command::Mirror(step) => step.change.level(),
+            Command::Submit { document, .. } => level_of_job(document),
+            Command::Monitoring(Monitoring::RemoveRule { name, .. }) if name == "volume-diverged" => {
+                level::LEVEL_2_1
+            }
             Command::SubmitAll { jobs, .. } => level_of_jobs(jobs.iter()),
             Command::Backup(BackupStep::Restore(part)) => {
                 level_of_jobs(part.jobs.iter().map(|job| &job.submission))
@@ -720,8 +728,12 @@ impl Command {
 }
 
 /// Returns the highest level that a key in one of these jobs needs.
+fn level_of_job(document: &Value) -> u32 {
+    JOB.level_of(document).max(level_of_rules(document))
+}
+
 fn level_of_jobs<'a>(jobs: impl Iterator<Item = &'a Submission>) -> u32 {
-    jobs.map(|job| JOB.level_of(&job.document)).fold(level::first(), u32::max)
+    jobs.map(|job| level_of_job(&job.document)).fold(level::first(), u32::max)
 }
 
 impl Ledger {

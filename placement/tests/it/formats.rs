@@ -494,6 +494,20 @@ fn volumes() {
 }
 
 #[test]
+fn mirror_positions() {
+    use ledger::{MirrorChange, PairChange};
+    use model::mirror::{Epoch, Position};
+    let position = Position { epoch: Epoch(4), writes: 17 };
+    let changes = vec![
+        MirrorChange::Acknowledged(position),
+        MirrorChange::Pair { revision: 5, change: PairChange::Begin(position) },
+        MirrorChange::Verified { revision: 6, differing_bytes: 1 << 20 },
+        MirrorChange::SetAside { node: NodeId(2), bytes: 1 << 30, epoch: Epoch(3) },
+    ];
+    frozen("mirror_positions", &changes);
+}
+
+#[test]
 fn mirrors() {
     use ledger::{MirrorChange, MirrorStep, PairChange, VolumeChange, VolumeCopy, VolumeStep, VolumeUpdate};
     use model::{mirror::MirrorId, volume::VolumeKey};

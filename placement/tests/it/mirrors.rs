@@ -122,6 +122,9 @@ impl Cell {
             resync_percent: None,
             problem: None,
             awaited_image: None,
+            reached: None,
+            acknowledged: Default::default(),
+            is_behind: false,
         });
         copies.last_mut().unwrap()
     }

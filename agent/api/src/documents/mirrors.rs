@@ -29,6 +29,12 @@ pub struct MirrorStatus {
     pub reason: Option<String>,
     /// The target of a `covey volume move` that has not finished.
     pub moving_to: Option<String>,
+    /// When the copies were last compared (RFC 3339).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verified: Option<String>,
+    /// The total size of the blocks in which that comparison has found them to differ.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub differing_bytes: Option<u64>,
 }
 
 impl MirrorStatus {

@@ -103,8 +103,10 @@ pub enum ProblemKind {
     Unhealthy,
     /// Tasks run, but have failed repeatedly.
     Restarting,
-    /// Mirrored volumes have only one current copy, so their tasks cannot fail over.
+    /// Mirrored volumes have only one current copy, or their copies differ.
     VolumeDegraded,
+    /// Mirrored volumes lack acknowledged writes, and the copy that has them was set aside.
+    VolumeDiverged,
     /// Mirrored volumes are at least 80 % full.
     VolumeFull,
     /// An update has failed, and was halted or rolled back.

@@ -13,6 +13,8 @@ const PAIR: Pair = Pair {
     in_doubt: false,
 };
 const SWAPPED: Pair = Pair { primary: OTHER, secondary: Some(ME), ..PAIR };
+const AT: Position = Position { epoch: PAIR.epoch, writes: 20 };
+const LATER: Position = Position { writes: 21, ..AT };
 const STOPPED: CopyFacts = CopyFacts {
     me: ME,
     pair: Some(PAIR),
@@ -23,6 +25,11 @@ const STOPPED: CopyFacts = CopyFacts {
     is_registered: false,
     epoch: PAIR.epoch,
     image: DiskImage::Consistent,
+    progress: Progress { reached: AT, acknowledged: AT },
+    required: AT,
+    has_diverged: false,
+    begun: None,
+    begun_here: Epoch(0),
     has_failed: false,
     cannot_mount: false,
     process: None,
@@ -31,7 +38,7 @@ const STOPPED: CopyFacts = CopyFacts {
 const SERVING: CopyFacts = CopyFacts { process: Some(Process::Primary), mount: Mount::Working, ..STOPPED };
 const RECEIVING: CopyFacts = CopyFacts {
     pair: Some(SWAPPED),
-    process: Some(Process::Secondary { is_connected: true, has_old_address: false }),
+    process: Some(Process::Secondary { is_connected: true, awaits_primary: false, has_old_address: false }),
     ..STOPPED
 };
 
@@ -123,4 +130,37 @@ fn a_primary_that_is_deposed_during_a_shutdown_does_not_wait_for_its_tasks() {
     let pair = Some(Pair { epoch: Epoch(6), ..SWAPPED });
     let facts = CopyFacts { shutdown: Some(Shutdown::StoppingTasks), pair, ..SERVING };
     assert_eq!(facts.next_step(), Some(Step::Abort));
+}
+
+#[test]
+fn a_primary_that_has_gone_back_in_time_neither_starts_nor_continues() {
+    for behind in [CopyFacts { required: LATER, ..STOPPED }, CopyFacts { epoch: Epoch(4), ..STOPPED }] {
+        assert_eq!((behind.next_step(), behind.state()), (None, CopyState::Failed));
+        assert!(behind.report(MirrorId(1)).is_behind);
+    }
+    assert_eq!(CopyFacts { required: LATER, ..SERVING }.next_step(), Some(Step::Abort));
+    assert_eq!(
+        CopyFacts { required: LATER, pair: Some(SWAPPED), ..STOPPED }.next_step(),
+        Some(Step::StartSecondary)
+    );
+}
+
+#[test]
+fn a_primary_starts_only_in_an_epoch_that_its_own_agent_has_begun() {
+    let pair = PAIR.changed(7, PairChange::Restart).unwrap();
+    let facts = CopyFacts { pair: Some(pair), begun: Some(PAIR.epoch), ..STOPPED };
+    assert_eq!(facts.next_step(), Some(Step::Begin { revision: 8, from: AT }));
+    let facts = CopyFacts { begun: Some(pair.epoch), ..facts };
+    assert_eq!(facts.next_step(), Some(Step::Restart { revision: 8 }));
+    assert_eq!(CopyFacts { begun_here: pair.epoch, ..facts }.next_step(), Some(Step::StartPrimary(pair)));
+}
+
+#[test]
+fn a_diverged_copy_is_neither_overwritten_nor_deleted() {
+    assert!(RECEIVING.admits_primary(OTHER, Epoch(0)));
+    assert!(!RECEIVING.admits_primary(OTHER, PAIR.epoch), "its ledger cannot tell yet");
+    let diverged = CopyFacts { has_diverged: true, ..RECEIVING };
+    assert!(!diverged.admits_primary(OTHER, Epoch(0)));
+    assert_eq!(diverged.next_step(), Some(Step::SetAside));
+    assert_eq!(CopyFacts { is_discarded: true, ..diverged }.next_step(), Some(Step::SetAside));
 }

@@ -72,6 +72,9 @@ fn secondary() -> NodeModel {
         resync_percent: None,
         problem: None,
         awaited_image: None,
+        reached: None,
+        acknowledged: Default::default(),
+        is_behind: false,
     });
     node
 }

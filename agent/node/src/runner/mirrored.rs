@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use agent_core::event::{RunEvent, StartRun};
+use agent_core::{
+    event::{RunEvent, StartRun},
+    mirrors::{LocalCopies, StartStep, has_unknown_copy, next_start_step},
+};
 use host::{lanes::PerKey, own_thread::in_own_thread};
 use model::{job::container::Container, mirror::MirrorId, volume::VolumeKey};
 use tokio::{
@@ -25,17 +28,6 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keeps two starts from converting the same volumes.
 static TURNS: LazyLock<PerKey<Mutex<()>>> = LazyLock::new(PerKey::default);
-
-/// What a start has to do next about its volumes.
-enum Next {
-    Start,
-    ToMirrored {
-        bytes: u64,
-    },
-    ToPlain(MirrorId),
-    /// The text is shown as the run's phase.
-    Wait(String),
-}
 
 impl Watched {
     /// Returns once the run's volumes are available in the form that its job asks for.
@@ -57,21 +49,28 @@ impl Watched {
 
     async fn provide_volumes(&self, key: &VolumeKey, container: &Container) -> Result<(), Failure> {
         let containers = &self.containers;
-        let mut applied = containers.cell.ledger.applied_index();
+        let cell = &containers.cell;
+        let mut applied = cell.ledger.applied_index();
         let mut registry = containers.storage.volumes.watch_mirrored();
         let mut shown = String::new();
         loop {
-            if self.has_unknown_copy(key) {
-                containers.cell.catch_up().await;
+            if has_unknown_copy(&cell.state(), cell.me(), &self.local_copies(key)) {
+                cell.catch_up().await;
             }
-            let name = format!("{} {key}", containers.cell.me());
+            let name = format!("{} {key}", cell.me());
             let turn = TURNS.get(&name, Default::default).lock_owned().await;
-            match self.next_step(key, container) {
-                Next::Start => return Ok(()),
-                Next::ToMirrored { bytes } => self.mirror_volumes(key, container, bytes, turn).await?,
-                Next::ToPlain(id) => self.unmirror_volumes(key, id, turn).await?,
-                Next::Wait(phase) => {
+            let local = self.local_copies(key);
+            let step =
+                next_start_step(&cell.state(), cell.me(), key, container, &local, cell.placer().is_some());
+            match step {
+                StartStep::Start => return Ok(()),
+                StartStep::ToMirrored { bytes } => self.mirror_volumes(key, container, bytes, turn).await?,
+                StartStep::ToPlain(id) => self.unmirror_volumes(key, id, turn).await?,
+                StartStep::Wait { what, copy } => {
                     drop(turn);
+                    let problem = copy.and_then(|id| containers.mirrors.problem(id));
+                    let cause = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+                    let phase = format!("waiting for {what}{cause}");
                     if phase != shown {
                         shown.clone_from(&phase);
                         self.tell(RunEvent::Phase(phase));
@@ -86,53 +85,13 @@ impl Watched {
         }
     }
 
-    /// Whether this node has a copy of the volumes that its ledger does not know, perhaps because the ledger is behind.
-    fn has_unknown_copy(&self, key: &VolumeKey) -> bool {
-        let cell = &self.containers.cell;
-        let ledger = cell.state();
-        self.containers.mirrors.notes().into_iter().any(|(id, note)| {
-            note.key == *key
-                && ledger.volumes.mirror(id).is_none()
-                && !ledger.volumes.is_discarded(cell.me(), id)
-        })
-    }
-
-    fn next_step(&self, key: &VolumeKey, container: &Container) -> Next {
-        let cell = &self.containers.cell;
-        let mirrors = &self.containers.mirrors;
-        let wait_for = |what: &str, id| {
-            let problem = mirrors.problem(id).map(|problem| format!(": {problem}"));
-            Next::Wait(format!("waiting for {what}{}", problem.unwrap_or_default()))
-        };
-        let mut notes = mirrors.notes().into_iter();
-        if let Some((id, _)) = notes.find(|(_, note)| note.key == *key && note.stage != Stage::Mirrored) {
-            return wait_for("the conversion of its volumes", id);
-        }
-        let ledger = cell.state();
-        let record = ledger.volumes.get(key);
-        let is_here = record.is_some_and(|record| record.copy.node == cell.me())
-            && ledger.volumes.new_name(key, cell.me()).is_none();
-        let local = self.containers.storage.volumes.mirrored(key);
-        if let Some(mirror) = record.and_then(|record| record.mirror.as_ref()) {
-            let is_mounted = local.is_some_and(|local| local.id == mirror.id && local.is_mounted);
-            if !is_here || !is_mounted || mirror.handing_over {
-                return wait_for("its mirrored volumes to be mounted", mirror.id);
-            }
-            let wants_plain = container.volumes_of.is_none() && container.mirror_bytes().is_none();
-            return if wants_plain { Next::ToPlain(mirror.id) } else { Next::Start };
-        }
-        if let Some(local) = local {
-            return wait_for("its earlier volumes to be unmounted", local.id);
-        }
-        if self.has_unknown_copy(key) && cell.placer().is_none() {
-            return Next::Wait("waiting for a placer to confirm where its volumes are".into());
-        }
-        match container.mirror_bytes() {
-            None => Next::Start,
-            Some(bytes) if is_here && record.is_some_and(|record| !record.renaming) => {
-                Next::ToMirrored { bytes }
-            }
-            Some(_) => Next::Wait("waiting for the ledger to assign its volumes to this node".into()),
+    fn local_copies(&self, key: &VolumeKey) -> LocalCopies {
+        let mut notes = self.containers.mirrors.notes();
+        notes.retain(|_, note| note.key == *key);
+        LocalCopies {
+            ids: notes.keys().copied().collect(),
+            converting: notes.iter().find(|(_, note)| note.stage != Stage::Mirrored).map(|(id, _)| *id),
+            registered: self.containers.storage.volumes.mirrored(key),
         }
     }
 

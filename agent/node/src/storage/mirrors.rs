@@ -13,6 +13,7 @@ mod requests;
 mod shutdown;
 mod slot;
 mod steps;
+mod verification;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -229,9 +230,10 @@ impl Mirrors {
             () = self.reconcile(&slot) => {}
             () = self.relay(&slot) => {}
             () = self.allow_growth(&slot) => {}
+            () = self.verify_regularly(&slot) => {}
             () = self.prefetch_images(&slot) => {}
         }
-        slot.state().report = None;
+        slot.state().memory.withdraw_report();
         self.shared.changed.notify_one();
         slot.id
     }

@@ -2,7 +2,7 @@
 
 use alloc::{string::String, vec, vec::Vec};
 
-use model::mirror::Epoch;
+use model::mirror::{Epoch, Progress};
 use serde::{Deserialize, Serialize};
 
 /// The unit in which copies are compared and resynced.
@@ -63,6 +63,10 @@ pub trait Disk {
     fn sync(&mut self) -> Result<(), DiskError>;
     /// Replaces the stored state, atomically and durably.
     fn store(&mut self, stored: &Stored) -> Result<(), DiskError>;
+    /// The progress that was marked last, if any.
+    fn progress(&self) -> Option<Progress>;
+    /// Replaces the progress atomically. Like a write, it becomes durable with the next sync.
+    fn mark(&mut self, progress: Option<Progress>) -> Result<(), DiskError>;
     /// A collision-resistant hash.
     fn hash(data: &[u8]) -> [u8; 32];
 }

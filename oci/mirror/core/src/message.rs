@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use model::mirror::Epoch;
+use model::mirror::{Epoch, Progress};
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Baseline, CHUNK_BYTES, Digest, Stored};
@@ -43,13 +43,15 @@ pub enum Request {
     Flush,
     /// The last flush of a primary that stops cleanly.
     Seal,
+    /// A `Flush` that also stores how far the copy has got. A process of covey 2.0.0 neither sends nor accepts it.
+    FlushAt(Progress),
 }
 
-/// A message from the secondary.
+/// A message from the secondary. Send it with [`Response::encode`], because serde leaves out the progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
     /// Accepts a `Hello`.
-    Welcome(Stored),
+    Welcome(Greeting),
     /// Rejects a `Hello`, because the copy has seen a higher epoch.
     Fenced,
     /// Bit `n` is set if chunk `first + n` differs.
@@ -60,6 +62,15 @@ pub enum Response {
     Heartbeat,
     /// The secondary's disk has failed.
     Failed,
+}
+
+/// How a secondary describes its copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Greeting {
+    pub stored: Stored,
+    /// `None` if the process is of covey 2.0.0, and so may have outlived an upgrade.
+    #[serde(skip)]
+    pub progress: Option<Progress>,
 }
 
 /// A message cannot be encoded or decoded.
@@ -88,13 +99,25 @@ impl Request {
 }
 
 impl Response {
-    /// The message without framing.
+    /// The message without framing. The progress is appended, where a primary of covey 2.0.0 ignores it.
     pub fn encode(&self) -> Result<Vec<u8>, BadMessage> {
-        postcard::to_allocvec(self).map_err(|_| BadMessage)
+        let bytes = match self {
+            Response::Welcome(Greeting { progress: Some(progress), .. }) => {
+                postcard::to_allocvec(&(self, progress))
+            }
+            _ => postcard::to_allocvec(self),
+        };
+        bytes.map_err(|_| BadMessage)
     }
 
     /// The inverse of [`Response::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Response, BadMessage> {
-        postcard::from_bytes(bytes).map_err(|_| BadMessage)
+        let (mut response, rest) = postcard::take_from_bytes(bytes).map_err(|_| BadMessage)?;
+        if let Response::Welcome(greeting) = &mut response
+            && !rest.is_empty()
+        {
+            greeting.progress = Some(postcard::from_bytes(rest).map_err(|_| BadMessage)?);
+        }
+        Ok(response)
     }
 }

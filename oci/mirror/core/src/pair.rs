@@ -1,6 +1,9 @@
 //! The ledger's side of the protocol: which copy is the primary, and whether the secondary may replace it.
 
-use model::{ids::NodeId, mirror::Epoch};
+use model::{
+    ids::NodeId,
+    mirror::{Epoch, Position},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +43,8 @@ pub enum PairChange {
     Confirm,
     /// A user makes this node's copy the primary, although it may lack acknowledged writes.
     ForcePrimary(NodeId),
+    /// The primary is about to start with a copy that has reached this position (PROTOCOL mirror-divergence).
+    Begin(Position),
 }
 
 impl Pair {
@@ -60,6 +65,7 @@ impl Pair {
             PairChange::ForcePrimary(node) => Some(Pair { in_doubt: false, ..next.with_primary(node) }),
             _ if self.in_doubt => None,
             PairChange::MarkOutOfSync => Some(next),
+            PairChange::Begin(_) => (!self.in_sync).then_some(next),
             PairChange::MarkInSync => self.secondary.map(|_| Pair { in_sync: true, ..next }),
             PairChange::Restart => Some(next.with_primary(self.primary)),
             // PROTOCOL promote-in-sync

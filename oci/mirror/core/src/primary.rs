@@ -10,6 +10,8 @@ mod types;
 
 use alloc::{collections::VecDeque, format};
 
+use model::mirror::{Position, Progress};
+
 use self::{
     flushes::Flushes,
     link::{Awaited, Link, Phase, Timers},
@@ -17,7 +19,10 @@ use self::{
 };
 pub use self::{
     link::{SILENCE_MS, STUCK_MS, TICK_MS},
-    types::{Action, End, FlushId, LinkProblem, PairRequest, StartError, Verification, VerificationState},
+    types::{
+        Action, End, FlushId, LinkProblem, PairRequest, StartError, Verification, VerificationMode,
+        VerificationState,
+    },
 };
 use crate::{
     disk::{Baseline, Chunked, Disk, DiskError, Stored},
@@ -33,6 +38,8 @@ use crate::{
 pub struct Primary<D> {
     disk: D,
     stored: Stored,
+    /// The position of the last write, and of the last acknowledged flush. The disk gets them with the next flush.
+    progress: Progress,
     /// The newest pair that the primary has seen.
     pair: Pair,
     /// The revision at which the primary asked for `MarkInSync`, for as long as the ledger may say "in sync".
@@ -47,8 +54,7 @@ pub struct Primary<D> {
     /// The serial of the last baseline.
     serial: u64,
     verification: Option<Verification>,
-    /// Whether a difference that the running verification finds leads to a resync.
-    repairs: bool,
+    verification_mode: VerificationMode,
     stopping: bool,
     end: Option<End>,
     actions: VecDeque<Action>,
@@ -69,11 +75,17 @@ impl<D: Disk> Primary<D> {
         }
         let seal = stored.baseline.filter(|baseline| matches!(baseline, Baseline::Sealed(_)));
         let stored = Stored { epoch: pair.epoch, consistent: true, baseline: None };
+        let progress = Progress {
+            reached: Position { epoch: pair.epoch, writes: 0 },
+            acknowledged: disk.progress().unwrap_or_default().acknowledged,
+        };
         disk.store(&stored)?;
+        disk.mark(Some(progress))?;
         disk.sync()?;
         Ok(Primary {
             disk,
             stored,
+            progress,
             pair,
             promised_at: None,
             gave_up: false,
@@ -84,7 +96,7 @@ impl<D: Disk> Primary<D> {
             differences: Differences::none_from(seal),
             serial: 0,
             verification: None,
-            repairs: false,
+            verification_mode: VerificationMode::Background,
             stopping: false,
             end: None,
             actions: VecDeque::new(),
@@ -162,6 +174,7 @@ impl<D: Disk> Primary<D> {
             Err(DiskError(format!("a write at offset {offset} exceeds the disk image")))
         };
         written.inspect_err(|error| self.disk_failed(error.clone()))?;
+        self.progress.reached.writes += 1;
         let mut offset = offset;
         for piece in data.chunks(D::CHUNK_BYTES as usize) {
             self.forward(offset, piece);
@@ -194,8 +207,12 @@ impl<D: Disk> Primary<D> {
         if !self.is_serving() {
             return;
         }
+        if let Err(error) = self.mark() {
+            return self.disk_failed(error);
+        }
         // A sync in the background could consume the error that the seal's sync has to see.
         if self.has_waiting_flush()
+            || self.is_syncing()
             || self.phase() != Some(Phase::Live)
             || self.differences.baseline.is_none()
         {
@@ -203,6 +220,7 @@ impl<D: Disk> Primary<D> {
             return self.finish(end);
         }
         let sealed = Stored { baseline: Some(Baseline::Sealed(self.stored.epoch)), ..self.stored };
+        self.send_flush();
         if let Err(error) = self.disk.sync().and_then(|()| self.disk.store(&sealed)) {
             return self.disk_failed(error);
         }
@@ -223,9 +241,8 @@ impl<D: Disk> Primary<D> {
     /// Does whatever the last event has made possible.
     fn advance(&mut self) {
         if self.is_serving() {
-            match self.advance_resync() {
-                Ok(()) => self.advance_flushes(),
-                Err(error) => self.disk_failed(error),
+            if let Err(error) = self.advance_resync().and_then(|()| self.advance_flushes()) {
+                self.disk_failed(error);
             }
         } else if self.link.is_none() {
             self.finish(End::Stopped);

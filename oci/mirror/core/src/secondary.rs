@@ -1,10 +1,10 @@
 //! The copy that receives the primary's writes.
 
-use model::mirror::Epoch;
+use model::mirror::{Epoch, Progress};
 
 use crate::{
     disk::{Baseline, Chunked, Digest, Disk, DiskError, Stored},
-    message::{LinkId, MAX_COMPARED_CHUNKS, Request, Response},
+    message::{Greeting, LinkId, MAX_COMPARED_CHUNKS, Request, Response},
 };
 
 /// The state machine of a secondary. Only the primary decides its size.
@@ -57,7 +57,12 @@ impl Rejection {
 
 impl<D: Disk> Secondary<D> {
     /// Takes over a copy, which no other primary or secondary may use at the same time.
-    pub fn new(disk: D, stored: Stored) -> Self {
+    pub fn new(disk: D, mut stored: Stored) -> Self {
+        // Only the progress shows that a copy has gone back in time, and it does not cover half a resync. Without
+        // a baseline, the primary compares all chunks (PROTOCOL mirror-position).
+        if disk.progress().is_none() || !stored.consistent {
+            stored.baseline = None;
+        }
         Secondary { disk, stored, link: None, phase: Phase::Idle, failure: None }
     }
 
@@ -69,6 +74,11 @@ impl<D: Disk> Secondary<D> {
     /// The size of the disk image.
     pub fn bytes(&self) -> u64 {
         self.disk.bytes()
+    }
+
+    /// Whether the primary has found that the copy lacks no acknowledged write, and waits for it.
+    pub fn is_following(&self) -> bool {
+        self.phase == Phase::Following
     }
 
     /// Carries out a request from an authenticated connection.
@@ -97,11 +107,8 @@ impl<D: Disk> Secondary<D> {
             Request::Grow { bytes } if bytes < self.disk.bytes() => return Err(Rejection::Invalid),
             Request::Grow { bytes } => self.disk.resize(bytes)?,
             Request::Checkpoint => self.access(D::sync)?,
-            Request::Flush => {
-                self.access(D::sync)?;
-                self.store(Stored { consistent: true, ..self.stored })?;
-                self.phase = Phase::Following;
-            }
+            Request::Flush => self.flush(None)?,
+            Request::FlushAt(progress) => self.flush(Some(progress))?,
             Request::Seal => {
                 self.access(D::sync)?;
                 self.store(Stored { baseline: Some(Baseline::Sealed(self.stored.epoch)), ..self.stored })?;
@@ -119,7 +126,18 @@ impl<D: Disk> Secondary<D> {
         self.store(Stored { epoch, ..self.stored })?;
         self.link = Some(link);
         self.phase = Phase::Idle;
-        Ok(Response::Welcome(self.stored))
+        let progress = Some(self.disk.progress().unwrap_or_default());
+        Ok(Response::Welcome(Greeting { stored: self.stored, progress }))
+    }
+
+    fn flush(&mut self, progress: Option<Progress>) -> Result<(), DiskError> {
+        if progress != self.disk.progress() {
+            self.access(|disk| disk.mark(progress))?;
+        }
+        self.access(D::sync)?;
+        self.store(Stored { consistent: true, ..self.stored })?;
+        self.phase = Phase::Following;
+        Ok(())
     }
 
     fn begin(&mut self, baseline: Baseline, bytes: u64, resync: bool) -> Result<(), DiskError> {

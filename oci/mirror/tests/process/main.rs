@@ -67,14 +67,14 @@ fn the_test_hook_loses_exactly_what_was_not_flushed() {
     let world = World::new().dropping_unflushed();
     world.start_primary().unwrap();
     let served = File::options().read(true).write(true).open(world.primary().served_file()).unwrap();
-    served.write_all_at(b"aaaa", 0).unwrap();
+    served.write_all_at(b"aaaa", MIB).unwrap();
     served.sync_all().unwrap();
-    served.write_all_at(b"bbbb", 2).unwrap();
+    served.write_all_at(b"bbbb", MIB + 2).unwrap();
     let mut read = [0; 4];
-    served.read_exact_at(&mut read, 0).unwrap();
+    served.read_exact_at(&mut read, MIB).unwrap();
     assert_eq!(&read, b"aabb");
     signal(&world.primary(), Signal::SIGKILL);
-    File::open(world.primary().image()).unwrap().read_exact(&mut read).unwrap();
+    File::open(world.primary().image()).unwrap().read_exact_at(&mut read, MIB).unwrap();
     assert_eq!(&read, b"aaaa");
 }
 
@@ -246,4 +246,37 @@ fn killing_the_last_process_of_a_host_releases_the_loop_device() {
     world.wait_for(|status| status.request.is_some());
     signal(&world.primary(), Signal::SIGKILL);
     wait_until("the loop device is released", || fs::read(&attachment).unwrap() != before);
+}
+
+#[testing::needs(root)]
+#[test]
+fn a_secondary_whose_files_have_gone_back_in_time_is_resynced() {
+    let mut world = World::new().running();
+    let image = world.secondary().image();
+    let snapshot = fs::read(&image).unwrap();
+    commit(world.file("a"), b"newer").unwrap();
+    signal(&world.secondary(), Signal::SIGKILL);
+    fs::write(&image, snapshot).unwrap();
+    world.start_secondary();
+    assert_eq!(world.grant(), PairChange::MarkOutOfSync);
+    world.resync();
+    world.stop_and_compare();
+}
+
+#[testing::needs(root)]
+#[test]
+fn a_copy_with_a_damaged_state_keeps_its_data_and_its_epoch() {
+    let mut world = World::new().running();
+    commit(world.file("a"), b"kept").unwrap();
+    world.stop_and_compare();
+    for copy in [world.primary(), world.secondary()] {
+        fs::write(copy.path().join("state"), [0xff; 700]).unwrap();
+        assert!(!copy.stored().unwrap().consistent);
+    }
+    world.primary().mark_consistent().unwrap();
+    assert_eq!(world.primary().stored().unwrap().epoch, world.pair.epoch);
+    world.change(PairChange::Restart);
+    let world = world.running();
+    assert_eq!(fs::read(world.file("a")).unwrap(), b"kept");
+    world.stop_and_compare();
 }

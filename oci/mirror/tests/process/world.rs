@@ -12,7 +12,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use mirror::{CopyDir, DROP_UNFLUSHED_VARIABLE, Endpoint, Orders, Role, Status, Verification};
+use mirror::{
+    CopyDir, DROP_UNFLUSHED_VARIABLE, Endpoint, Orders, Role, Status, Verification, VerificationMode,
+};
 use mirror_core::{Pair, PairChange};
 use model::ids::NodeId;
 use nix::{
@@ -186,7 +188,7 @@ impl World {
     }
 
     pub(crate) fn differing_blocks(&self) -> u64 {
-        self.primary().verify(true).unwrap();
+        self.primary().verify(VerificationMode::Repair).unwrap();
         match self
             .wait_for(|status| !matches!(status.verification, Some(Verification::Running { .. })))
             .verification

@@ -14,7 +14,7 @@ use crate::util::text::thousandths;
 pub const MAX_JOB_RULES: usize = 10;
 
 /// The valid values of a rule's `problem`: the kinds that `covey why --json` reports.
-pub const PROBLEM_KINDS: [&str; 18] = [
+pub const PROBLEM_KINDS: [&str; 19] = [
     "no_majority",
     "no_placer",
     "nodes_gone",
@@ -27,6 +27,7 @@ pub const PROBLEM_KINDS: [&str; 18] = [
     "unhealthy",
     "restarting",
     "volume_degraded",
+    "volume_diverged",
     "volume_full",
     "update_failed",
     "update_waits",

@@ -5,6 +5,7 @@ use alloc::{collections::BTreeSet, format, string::String};
 use model::{
     ids::{NodeId, TaskKey},
     job::Band,
+    mirror::CopyState,
     obstacle::{Infeasible, Obstacle},
     resources::DISK,
 };
@@ -13,7 +14,7 @@ use super::volumes;
 use crate::plan::copies::{Cell, Copy};
 use crate::{
     intent::{DesiredJob, Mirrored},
-    mirrors::{drain_obstacle, image_bytes_on, live_node, node_name, reserved_on},
+    mirrors::{drain_obstacle, image_bytes_on, live_copy, live_node, node_name, reserved_on},
     table::{Demand, PROD, Table},
     volume_affinity::Affinity,
 };
@@ -33,7 +34,17 @@ pub(in crate::plan) fn home(cell: Cell<'_>, task: TaskKey) -> Option<NodeId> {
 /// Whether a copy of the task on this node is not where a primary is, or soon will not be. What happens to it
 /// depends on other nodes and jobs, so its index must stay open.
 pub(in crate::plan) fn is_unsettled(cell: Cell<'_>, task: TaskKey, node: NodeId) -> bool {
-    cell.intent.mirrors.of_task(task).any(|it| it.mirror.handing_over || it.mirror.pair.primary != node)
+    cell.intent
+        .mirrors
+        .of_task(task)
+        .any(|it| it.mirror.handing_over || it.mirror.pair.primary != node || has_unusable_primary(cell, it))
+}
+
+/// Whether the primary has gone back in time, or its copy is incomplete.
+fn has_unusable_primary(cell: Cell<'_>, mirrored: &Mirrored) -> bool {
+    let mirror = &mirrored.mirror;
+    let copy = live_copy(cell.view, mirror.pair.primary, mirror.id);
+    copy.is_some_and(|copy| copy.is_behind || copy.state == CopyState::Failed && !copy.consistent)
 }
 
 /// Why the index must not run on this node any more (PROTOCOL mirror-fencing, mirror-handover).
@@ -57,6 +68,10 @@ pub(in crate::plan) fn reason_to_leave(
         };
     };
     let pair = &own.mirror.pair;
+    if pair.primary == node && has_unusable_primary(cell, own) {
+        // The task could never start there. While it is pending, `covey why` offers the ways out.
+        return Some(format!("the copy of its volumes on {} is unusable", name(node)));
+    }
     if pair.primary == node {
         let target = pair.secondary.filter(|_| own.mirror.handing_over)?;
         return Some(format!("its volumes are handed over to {}", name(target)));

@@ -9,19 +9,27 @@ mod submission;
 
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
-pub use mirror_core::{Pair, PairChange};
-use model::{ids::NodeId, mirror::MirrorId, volume::VolumeKey};
+pub use mirror_core::{History, Pair, PairChange};
+use model::{
+    ids::NodeId,
+    mirror::{Epoch, MirrorId, Position},
+    volume::VolumeKey,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::steps::MirrorReason;
 use super::Volumes;
+use crate::level::{self, LEVEL_2_1};
 
 /// The most disk images in a cell.
 pub const MAX_MIRRORS: usize = 1_000;
 
 /// The most disk images of one tenant. Each needs processes and a loop device outside the tenant's cgroup.
 pub const MAX_TENANT_MIRRORS: usize = 32;
+
+/// How often the copies of a disk image are compared.
+const VERIFICATION_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
 
 /// The disk image that holds the named volumes of one task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -43,6 +51,28 @@ pub struct Mirror {
     /// Whether the primary must unmount, so that the secondary can take over (PROTOCOL mirror-handover).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub handing_over: bool,
+    /// A copy that has not reached this position lacks acknowledged writes (PROTOCOL mirror-position).
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub acknowledged: Position,
+    #[serde(default, skip_serializing_if = "History::is_empty")]
+    pub history: History,
+    /// The last comparison of the copies that has finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified: Option<Verified>,
+    /// Whether this was a copy of another mirror, which lacks some of its writes (PROTOCOL mirror-divergence).
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub has_diverged: bool,
+}
+
+/// The result of a comparison of the two copies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Verified {
+    /// When the comparison finished, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The revision of the pair that was compared.
+    pub revision: u64,
+    /// The total size of the blocks that differ.
+    pub differing_bytes: u64,
 }
 
 /// A change of one mirror.
@@ -75,9 +105,27 @@ pub enum MirrorChange {
     MoveTo(Option<NodeId>),
     /// The node has deleted its copy. The step's key is ignored.
     Discarded(NodeId),
+    /// The placer has learned that the primary has acknowledged the writes up to this position.
+    Acknowledged(Position),
+    /// The primary has compared the copies, at this revision of the pair.
+    Verified { revision: u64, differing_bytes: u64 },
+    /// The node has a copy of the step's volumes with writes that the primary lacks, and has given that copy the
+    /// step's id. It becomes a mirror of its own, under another name. `epoch` is the one that the copy has stored.
+    SetAside { node: NodeId, bytes: u64, epoch: Epoch },
 }
 
 impl MirrorChange {
+    /// The lowest level at which a ledger accepts this change.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::Acknowledged(_)
+            | Self::Verified { .. }
+            | Self::SetAside { .. }
+            | Self::Pair { change: PairChange::Begin(_), .. } => LEVEL_2_1,
+            _ => level::first(),
+        }
+    }
+
     /// Whether users may propose this change.
     pub fn is_by_user(&self) -> bool {
         matches!(self, Self::MoveTo(_) | Self::Pair { change: PairChange::ForcePrimary(_), .. })
@@ -85,6 +133,45 @@ impl MirrorChange {
 }
 
 impl Mirror {
+    /// A mirror that has only the copy of its primary so far. `now_ms` is in milliseconds since 1970.
+    pub fn new(id: MirrorId, pair: Pair, bytes: u64, now_ms: u64) -> Mirror {
+        Mirror {
+            id,
+            pair,
+            bytes,
+            out_of_sync_since_ms: Some(now_ms),
+            former: BTreeMap::new(),
+            move_to: None,
+            handing_over: false,
+            acknowledged: Position::default(),
+            history: History::default(),
+            verified: None,
+            has_diverged: false,
+        }
+    }
+
+    /// The position that every current copy has reached, given the acknowledged positions that some copies know.
+    /// Those of earlier epochs do not count, because a user may have given those writes up.
+    pub fn required_position(&self, witnessed: impl IntoIterator<Item = Position>) -> Position {
+        let current = witnessed.into_iter().filter(|position| position.epoch == self.pair.epoch);
+        current.fold(self.acknowledged, Position::max)
+    }
+
+    /// Whether the copies should be compared (PROTOCOL mirror-verification). `now_ms` is in milliseconds since 1970.
+    pub fn is_verification_due(&self, now_ms: u64) -> bool {
+        let is_outdated = |last: Verified| {
+            let may_be_repaired = last.differing_bytes > 0 && last.revision != self.pair.revision;
+            may_be_repaired || now_ms.abs_diff(last.at_ms) >= VERIFICATION_INTERVAL_MS
+        };
+        self.pair.in_sync && self.verified.is_none_or(is_outdated)
+    }
+
+    /// How much the last comparison has found to differ between two copies that are otherwise in sync.
+    pub fn differing_bytes(&self) -> Option<u64> {
+        let bytes = self.verified?.differing_bytes;
+        (self.pair.in_sync && bytes > 0).then_some(bytes)
+    }
+
     /// The nodes that may have a copy: the primary, the secondary and the former secondaries.
     pub fn holders(&self) -> impl Iterator<Item = NodeId> + use<'_> {
         [self.pair.primary].into_iter().chain(self.pair.secondary).chain(self.former.keys().copied())
@@ -149,7 +236,7 @@ impl Volumes {
         Arc::make_mut(&mut self.discards).retain(|(holder, _)| *holder != node);
     }
 
-    fn change_mirrors(&mut self, change: impl Fn(&mut Mirror)) {
+    pub(crate) fn change_mirrors(&mut self, change: impl Fn(&mut Mirror)) {
         let keys: Vec<VolumeKey> = self.mirrored.values().cloned().collect();
         for key in keys {
             let record = self.records.get_mut(&key).map(Arc::make_mut);

@@ -1,6 +1,6 @@
 //! The loss of a primary.
 
-use ledger::{Command, PairChange};
+use ledger::{Command, MirrorChange, PairChange, level::LEVEL_2_1};
 use model::{
     ids::NodeId,
     mirror::{CopyState, Epoch},
@@ -58,6 +58,30 @@ fn why_offers_an_out_of_sync_copy_as_a_way_out() {
     cell.world.node(1).status = NodeStatus::Gone;
     let fixes = cell.world.why("me", "db", Some(0)).fixes;
     assert!(fixes.iter().any(|fix| fix.command == "covey volume promote me/db/0"), "{fixes:?}");
+}
+
+#[test]
+fn a_task_that_waits_on_a_reverted_primary_is_stopped_so_that_why_offers_the_choice() {
+    let mut cell = Cell::in_sync(json!({}));
+    cell.change_pair(0, PairChange::MarkOutOfSync);
+    assert!(cell.plan().stops.is_empty());
+    cell.report(0, 1, CopyState::Failed).is_behind = true;
+    assert_eq!(cell.plan().stops.len(), 1);
+    cell.settle();
+    let fixes = cell.world.why("me", "db", Some(0)).fixes;
+    assert!(fixes.iter().any(|fix| fix.command == "covey volume promote me/db/0"), "{fixes:?}");
+}
+
+#[test]
+fn copies_that_differ_do_not_fail_over_until_they_are_repaired() {
+    let mut cell = Cell::in_sync(json!({}));
+    cell.world.ledger.level = LEVEL_2_1;
+    let revision = cell.mirror(0).pair.revision;
+    cell.change(0, MirrorChange::Verified { revision, differing_bytes: 4096 });
+    cell.world.node(1).status = NodeStatus::Gone;
+    assert_eq!(cell.review(), "");
+    cell.change(0, MirrorChange::Verified { revision, differing_bytes: 0 });
+    assert_eq!(cell.review(), "Promote");
 }
 
 #[test]

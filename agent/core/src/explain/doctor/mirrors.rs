@@ -38,6 +38,13 @@ fn state(mirror: &TaskMirror) -> Option<Finding> {
     let text = format!("the volumes of {owner}/{job}/{index} are {}", status.summary());
     let no_failover = "the task cannot fail over until two copies are in sync";
     match status.state.known()? {
+        MirrorState::Degraded if status.differing_bytes.is_some() => {
+            let means = "one of the disks has damaged its copy, and covey cannot tell which";
+            let hint = format!(
+                "check the task's data; if it is intact, run `covey volume verify {owner}/{job}/{index} --repair`"
+            );
+            Some(finding("volume_degraded", nodes, text, means, &hint))
+        }
         MirrorState::Degraded => {
             let hint = match status.secondary {
                 Some(_) => format!(

@@ -1,5 +1,7 @@
 //! Which copy `covey volume promote` may make the primary, and what that loses.
 
+use std::cmp::Reverse;
+
 use ledger::{Mirror, Volumes};
 use model::{
     error::Refusal,
@@ -8,7 +10,7 @@ use model::{
     volume::VolumeKey,
 };
 use placement::{
-    mirrors::{live_copy, node_name},
+    mirrors::{live_copy, node_name, went_back},
     view::{NodeStatus, View},
 };
 
@@ -22,6 +24,8 @@ pub struct Request {
     pub accept_loss: bool,
     /// The current time, in Unix milliseconds.
     pub now_ms: u64,
+    /// Whether the ledger's level lets nodes set newer copies aside (PROTOCOL mirror-divergence).
+    pub keeps_newer_copies: bool,
 }
 
 /// A promotion that has passed all checks.
@@ -77,7 +81,9 @@ impl Copies<'_> {
         let name = &primary.name;
         match primary.status {
             NodeStatus::Gone => Ok(()),
-            NodeStatus::Live if self.check_usable(pair.primary).is_err() => Ok(()),
+            NodeStatus::Live if self.went_back(pair.primary) || self.check_usable(pair.primary).is_err() => {
+                Ok(())
+            }
             NodeStatus::Live => Err(Refusal::conflict(
                 format_args!("the primary on {name} is healthy, and has the newest data"),
                 &format!(
@@ -99,7 +105,9 @@ impl Copies<'_> {
             Some(copy) if self.volumes.is_discarded(node, copy.id) => {
                 format!("the copy on {name} is being deleted")
             }
-            Some(copy) if copy.state == CopyState::Failed => format!("the copy on {name} has failed"),
+            Some(copy) if copy.state == CopyState::Failed && !self.went_back(node) => {
+                format!("the copy on {name} has failed")
+            }
             Some(copy) if !copy.consistent => {
                 format!("the copy on {name} is inconsistent, because its resync has not finished")
             }
@@ -119,25 +127,32 @@ impl Copies<'_> {
     /// Without a usable copy, this returns the secondary, so that the error says what is wrong with it.
     fn choose(&self) -> Result<NodeId, Refusal> {
         let holders = self.view.nodes.keys().copied().filter(|node| self.report(*node).is_some());
-        let usable: Vec<NodeId> = holders.filter(|node| self.check_usable(*node).is_ok()).collect();
+        let mut usable: Vec<NodeId> = holders.filter(|node| self.check_usable(*node).is_ok()).collect();
         match usable[..] {
             [] => self.mirror.pair.secondary.ok_or_else(|| self.no_copy("the volumes have no second copy")),
             [only] => Ok(only),
             _ => {
+                usable.sort_by_key(|node| Reverse(self.report(*node).and_then(|copy| copy.reached)));
                 let ages: Vec<String> = usable.iter().map(|node| self.age(*node)).collect();
                 let hint = match self.mirror.pair.in_doubt {
                     true => {
                         "choose the node on which the task ran last with --on NODE; a higher epoch is more recent"
                     }
-                    false => "choose one with --on NODE",
+                    false => "choose one with --on NODE; the first has the newest data",
                 };
                 Err(Refusal::conflict(format_args!("several copies are usable: {}", ages.join("; ")), hint))
             }
         }
     }
 
+    fn went_back(&self, node: NodeId) -> bool {
+        went_back(self.mirror, self.view, node)
+    }
+
     fn is_in_sync(&self, node: NodeId) -> bool {
-        self.mirror.pair.in_sync && self.mirror.pair.secondary == Some(node)
+        let pair = &self.mirror.pair;
+        let is_identical = self.mirror.differing_bytes().is_none();
+        pair.in_sync && is_identical && pair.secondary == Some(node) && !self.went_back(node)
     }
 
     fn age(&self, node: NodeId) -> String {
@@ -148,6 +163,7 @@ impl Copies<'_> {
                 let epoch = self.report(node).map(|copy| copy.epoch).unwrap_or_default();
                 format!("(epoch {epoch}) may be out of sync, because the cell was recovered")
             }
+            _ if self.went_back(node) => "has gone back to an earlier state".to_owned(),
             _ if self.is_in_sync(node) => "is in sync".to_owned(),
             Some(since_ms) => {
                 format!(
@@ -161,12 +177,24 @@ impl Copies<'_> {
     }
 
     fn loss(&self, node: NodeId) -> String {
+        if self.mirror.differing_bytes().is_some() {
+            let name = node_name(self.view, node);
+            return format!(
+                "the copy on {name} differs from the other one, and may be damaged; promoting it overwrites the other copy"
+            );
+        }
         let age = self.age(node);
         if self.is_in_sync(node) {
             return format!("{age}, so a failover loses no acknowledged write and normally needs no command");
         }
+        let fate = if self.request.keeps_newer_copies { "set aside" } else { "overwritten" };
         if self.mirror.pair.in_doubt {
-            return format!("{age}; any newer data in the other copies will be overwritten");
+            return format!("{age}; any newer data in the other copies will be {fate}");
+        }
+        if self.went_back(self.mirror.pair.primary) {
+            return format!(
+                "{age}; promoting it loses all writes since then, and any newer copy will be {fate}"
+            );
         }
         if !self.view.nodes.contains_key(&self.mirror.pair.primary) {
             return format!(
@@ -175,7 +203,7 @@ impl Copies<'_> {
         }
         let primary = node_name(self.view, self.mirror.pair.primary);
         format!(
-            "{age}; promoting it loses all writes since then, and the newer data on {primary} will be overwritten"
+            "{age}; promoting it loses all writes since then, and the newer data on {primary} will be {fate}"
         )
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::EventRecord;
-use ledger::{Command, Ledger, Mirror, MirrorChange};
+use ledger::{Command, Ledger, Mirror, MirrorChange, level::LEVEL_2_1};
 use model::{ids::NodeId, mirror::MirrorId, time::Now};
 use placement::mirrors::Reviewer;
 
@@ -50,6 +50,7 @@ impl Active {
         if books.due_ms.is_none_or(|due_ms| due_ms > now.mono_ms) {
             return;
         }
+        books.reviewer.records_positions = self.ledger.level >= LEVEL_2_1;
         let review = books.reviewer.review(&self.intent, &self.view);
         let earlier = std::mem::take(&mut books.proposed);
         for step in review.steps {

@@ -40,6 +40,9 @@ fn copy(state: CopyState) -> CopyReport {
         resync_percent: None,
         problem: None,
         awaited_image: None,
+        reached: None,
+        acknowledged: Default::default(),
+        is_behind: false,
     }
 }
 
@@ -88,7 +91,8 @@ impl Copies {
     }
 
     fn promote(&self, on: Option<u64>, accept_loss: bool) -> Result<u64, String> {
-        let request = Request { key: db(), on: on.map(NodeId), accept_loss, now_ms: 601_000 };
+        let request =
+            Request { key: db(), on: on.map(NodeId), accept_loss, now_ms: 601_000, keeps_newer_copies: true };
         promotion::check(&request, &self.ledger.volumes, &self.view)
             .map(|it| it.node.0)
             .map_err(|why| why.message)
@@ -111,7 +115,7 @@ fn a_mirror_with_one_copy_or_little_space_is_a_problem_even_while_its_task_runs(
 fn a_promotion_names_the_age_and_the_loss_until_the_user_accepts_it() {
     let copies = Copies::new(NodeStatus::Gone).with_secondary(1, true);
     let refused = copies.promote(None, false).unwrap_err();
-    assert!(refused.contains("for 10 min") && refused.contains("on n0 will be overwritten"), "{refused}");
+    assert!(refused.contains("for 10 min") && refused.contains("on n0 will be set aside"), "{refused}");
     assert_eq!(copies.promote(None, true), Ok(1));
 }
 

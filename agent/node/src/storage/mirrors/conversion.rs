@@ -6,6 +6,7 @@
 //! reconciler finishes the conversion, also after a crash. Meanwhile the index is registered as not mounted, so nothing
 //! uses either form.
 
+mod diverged;
 mod to_mirrored;
 mod to_plain;
 
@@ -42,6 +43,8 @@ pub(super) async fn roll_forward(mirrors: &Mirrors, copy: &CopyGuard) -> io::Res
         Stage::Building => conversion.blocking(Conversion::delete_copy).await,
         Stage::Built => conversion.record_mirror().await,
         Stage::Extracted { epoch } => conversion.remove_mirror(epoch).await.map(drop),
+        Stage::Diverged { from } if from == copy.id() => conversion.blocking(|it| it.copy.renumber()).await,
+        Stage::Diverged { .. } => conversion.record_diverged_copy().await,
     }
 }
 

@@ -7,7 +7,10 @@ use std::{
 };
 
 use host::private_files;
-use model::{mirror::Epoch, volume::VolumeKey};
+use model::{
+    mirror::{Epoch, MirrorId},
+    volume::VolumeKey,
+};
 use oci_image::os::if_found;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +37,11 @@ pub(crate) enum Stage {
     Extracted {
         /// The epoch in which the files were staged. In any later one, they may be outdated.
         epoch: Epoch,
+    },
+    /// The copy is being set aside (PROTOCOL mirror-divergence). It first gets a new id, and then a record.
+    Diverged {
+        /// The mirror to which the copy has belonged.
+        from: MirrorId,
     },
 }
 

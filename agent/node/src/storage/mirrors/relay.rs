@@ -37,8 +37,10 @@ impl Mirrors {
 
     /// The newest known pair, even if the local ledger is not loaded yet.
     fn pair(&self, slot: &Slot) -> Option<Pair> {
-        let mirror =
-            self.record(slot).map(|record| record.mirror).or_else(|| slot.state().from_placer.clone());
+        let mirror = self
+            .record(slot)
+            .map(|record| record.mirror)
+            .or_else(|| slot.state().memory.told_by_placer().cloned());
         mirror.map(|mirror| mirror.pair)
     }
 
@@ -92,7 +94,7 @@ impl Mirrors {
                 continue;
             };
             if self.cell.peers.is_alive(node)
-                && let Some(endpoint) = self.ask_endpoint(node, slot.id).await
+                && let Some(endpoint) = self.ask_endpoint(node, slot).await
             {
                 slot.set(|state| &mut state.endpoint, Some((node, endpoint)));
             }

@@ -1,15 +1,15 @@
 //! Both ends of the requests between agents about mirrors.
 
-use std::{io, net::IpAddr, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use agent_core::mirrors::{Admission, admit};
 use ledger::{Command, MirrorChange, MirrorStep};
-use mirror::{CopyDir, Status};
+use mirror::{CopyDir, VerificationMode};
 use mirror_core::PairChange;
 use model::{
     error::{ErrorCode, Refusal},
     ids::NodeId,
-    mirror::MirrorId,
+    mirror::{Epoch, MirrorId, Position},
 };
 use tokio::time::{sleep, timeout};
 use wire::{
@@ -17,14 +17,15 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use super::{Mirrors, slot::Slot};
+use super::{Mirrors, blocking, slot::Slot, verification::BLOCK_BYTES};
 
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const PLACER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause after a ledger entry that had no effect, so that repeating it cannot flood the ledger.
 const IGNORED_PAUSE: Duration = Duration::from_secs(1);
-const VERIFIED_BLOCK_BYTES: u64 = 1 << 20;
+/// During an election, two nodes may name each other as the placer.
+const MAX_REDIRECTS: usize = 2;
 const NO_PLACER: &str = "the node cannot reach the placer";
 
 impl Mirrors {
@@ -38,21 +39,29 @@ impl Mirrors {
                 sleep(PLACER_CHECK_INTERVAL).await;
             }
         };
-        let within = CHANGE_TIMEOUT + self.cell.commit_allowance();
         let response = tokio::select! {
-            response = self.ask(placer, MirrorRequest::Change(step), within) => response?,
+            response = self.send_change(placer, step) => response?,
             () = replaced => return Err("the placer has changed".to_owned()),
         };
         if let MirrorResponse::Changed(Some(mirror)) = &response
             && let Some(slot) = self.find(id)
+            && slot.state().memory.placer_responded(mirror)
         {
-            let mut state = slot.state();
-            if state.from_placer.as_ref().is_none_or(|old| old.pair.revision < mirror.pair.revision) {
-                state.from_placer = Some((**mirror).clone());
-                slot.wake();
-            }
+            slot.wake();
         }
         Ok(response)
+    }
+
+    /// Sends a step to `placer`, or to the node that it names instead of itself (PROTOCOL newest-placer).
+    async fn send_change(&self, mut placer: NodeId, step: MirrorStep) -> Result<MirrorResponse, String> {
+        let within = CHANGE_TIMEOUT + self.cell.commit_allowance();
+        for _ in 0..=MAX_REDIRECTS {
+            match self.ask(placer, MirrorRequest::Change(step.clone()), within).await? {
+                MirrorResponse::NotPlacer(named) => placer = named,
+                response => return Ok(response),
+            }
+        }
+        Err(NO_PLACER.to_owned())
     }
 
     /// Proposes a change of the pair. Succeeds once the pair is past `revision`, for whatever reason.
@@ -99,12 +108,24 @@ impl Mirrors {
     }
 
     /// Asks where a secondary listens. Only an address in the mesh is accepted, because the mesh does the encryption.
-    pub(super) async fn ask_endpoint(&self, node: NodeId, id: MirrorId) -> Option<mirror::Endpoint> {
-        let response = self.ask(node, MirrorRequest::Endpoint { id }, QUERY_TIMEOUT).await.ok()?;
+    pub(super) async fn ask_endpoint(&self, node: NodeId, slot: &Slot) -> Option<mirror::Endpoint> {
+        let begun = self.record(slot)?.mirror.history.begun;
+        let request = MirrorRequest::Endpoint { id: slot.id, begun };
+        let response = self.ask(node, request, QUERY_TIMEOUT).await.ok()?;
         let MirrorResponse::Endpoint(Endpoint { address, secret }) = response else { return None };
         let IpAddr::V4(ip) = address.ip() else { return None };
         let is_in_mesh = self.cell.state().roster.get(&node)?.network.blocks.contains(ip);
         is_in_mesh.then_some(mirror::Endpoint { address, secret })
+    }
+
+    /// Asks the secondary what it knows to be acknowledged. A primary does not wait for a secondary that is away.
+    pub(super) async fn consult_secondary(&self, slot: &Slot) {
+        let secondary = self.record(slot).and_then(|record| record.mirror.pair.secondary);
+        let Some(node) = secondary.filter(|node| self.cell.peers.is_alive(*node)) else { return };
+        let response = self.ask(node, MirrorRequest::Acknowledged { id: slot.id }, QUERY_TIMEOUT).await;
+        if let Ok(MirrorResponse::Acknowledged(position)) = response {
+            slot.state().memory.secondary_responded(position);
+        }
     }
 
     async fn ask(
@@ -129,7 +150,12 @@ impl Mirrors {
     pub async fn answer(&self, from: NodeId, request: MirrorRequest) -> Result<MirrorResponse, Refusal> {
         match request {
             MirrorRequest::Change(step) => self.commit(from, step).await,
-            MirrorRequest::Endpoint { id } => self.endpoint(from, id).await.map(MirrorResponse::Endpoint),
+            MirrorRequest::Endpoint { id, begun } => {
+                self.endpoint(from, id, begun).await.map(MirrorResponse::Endpoint)
+            }
+            MirrorRequest::Acknowledged { id } => {
+                self.acknowledged(id).await.map(MirrorResponse::Acknowledged)
+            }
             MirrorRequest::Verify { id, start, repair } => {
                 self.verify(id, start, repair).await.map(MirrorResponse::Verification)
             }
@@ -137,6 +163,9 @@ impl Mirrors {
     }
 
     async fn commit(&self, from: NodeId, mut step: MirrorStep) -> Result<MirrorResponse, Refusal> {
+        if let Some(placer) = self.cell.placer().filter(|placer| *placer != self.cell.me()) {
+            return Ok(MirrorResponse::NotPlacer(placer));
+        }
         let id = step.id;
         let ledger = self.cell.state();
         let known = ledger.volumes.mirror(id);
@@ -166,45 +195,44 @@ impl Mirrors {
         Ok(MirrorResponse::Changed(ledger.volumes.mirror(id).map(|(_, mirror)| Box::new(mirror.clone()))))
     }
 
-    async fn endpoint(&self, from: NodeId, id: MirrorId) -> Result<Endpoint, Refusal> {
-        let pair = self.find(id).and_then(|slot| self.record(&slot)).map(|record| record.mirror.pair);
-        // Whoever has the secret can overwrite this copy, which after a recovery may be the newer one.
-        if !pair.is_some_and(|pair| {
-            pair.primary == from && pair.secondary == Some(self.cell.me()) && !pair.in_doubt
-        }) {
+    async fn acknowledged(&self, id: MirrorId) -> Result<Position, Refusal> {
+        let dir = self.copy_dir(id);
+        let progress = blocking(move || dir.progress()).await.map_err(Refusal::failed)?;
+        Ok(progress.unwrap_or_default().acknowledged)
+    }
+
+    async fn endpoint(&self, from: NodeId, id: MirrorId, begun: Epoch) -> Result<Endpoint, Refusal> {
+        let slot = self.running(id)?;
+        if !slot.state().facts.is_some_and(|facts| facts.admits_primary(from, begun)) {
             return Err(Refusal::failed(format!(
                 "this node is not the secondary of node {from} for the disk image {id}"
             )));
         }
-        let endpoint = self.call(id, CopyDir::status).await?.endpoint;
+        let endpoint = slot.call(CopyDir::status).await.map_err(Refusal::failed)?.endpoint;
         let endpoint = endpoint.ok_or_else(|| Refusal::failed("the secondary has not started yet"))?;
         Ok(Endpoint { address: endpoint.address, secret: endpoint.secret })
     }
 
     async fn verify(&self, id: MirrorId, start: bool, repair: bool) -> Result<Verification, Refusal> {
-        let status = self.call(id, move |dir| if start { dir.verify(repair) } else { dir.status() }).await?;
-        match status.verification {
+        let slot = self.running(id)?;
+        let mode = if repair { VerificationMode::Repair } else { VerificationMode::Check };
+        let status =
+            if start { self.start_verification(&slot, mode).await } else { slot.call(CopyDir::status).await };
+        match status.map_err(Refusal::failed)?.verification {
             Some(mirror::Verification::Running { percent }) => Ok(Verification::Running { percent }),
-            Some(mirror::Verification::Done { differing_blocks }) => Ok(Verification::Finished {
-                differing_bytes: differing_blocks.saturating_mul(VERIFIED_BLOCK_BYTES),
-            }),
+            Some(mirror::Verification::Done { differing_blocks }) => {
+                Ok(Verification::Finished { differing_bytes: differing_blocks.saturating_mul(BLOCK_BYTES) })
+            }
             Some(mirror::Verification::Interrupted) | None => {
                 Err(Refusal::failed("the comparison was interrupted; repeat it when the copies are in sync"))
             }
         }
     }
 
-    async fn call(
-        &self,
-        id: MirrorId,
-        call: impl FnOnce(&CopyDir) -> io::Result<Status> + Send + 'static,
-    ) -> Result<Status, Refusal> {
-        let Some(slot) = self.find(id).filter(|slot| slot.status().is_some()) else {
+    fn running(&self, id: MirrorId) -> Result<Arc<Slot>, Refusal> {
+        self.find(id).filter(|slot| slot.status().is_some()).ok_or_else(|| {
             let name = self.cell.own_name();
-            return Err(Refusal::failed(format!(
-                "the copy on {name} is not running; `covey volume ls` shows its state"
-            )));
-        };
-        slot.call(call).await.map_err(Refusal::failed)
+            Refusal::failed(format!("the copy on {name} is not running; `covey volume ls` shows its state"))
+        })
     }
 }

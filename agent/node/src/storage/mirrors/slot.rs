@@ -3,12 +3,13 @@
 use std::{
     io,
     sync::{Arc, Mutex, MutexGuard},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
+use agent_core::mirrors::{CopyFacts, CopyMemory, Record};
 use host::sync::{locked, send_if_changed};
 use ledger::Mirror;
-use mirror::{CopyDir, End, Endpoint, Status};
+use mirror::{CopyDir, Endpoint, Status};
 use model::{
     ids::NodeId,
     mirror::{CopyReport, CopyState, MirrorId},
@@ -36,12 +37,11 @@ pub(super) struct Slot {
 pub(super) struct State {
     pub(super) has_directory: bool,
     pub(super) note: Option<Note>,
-    pub(super) report: Option<CopyReport>,
-    pub(super) reported_at: Option<Instant>,
+    pub(super) memory: CopyMemory,
+    /// The result of the last observation.
+    pub(super) facts: Option<CopyFacts>,
     /// The last status that the relay has received.
     pub(super) status: Option<Status>,
-    /// The newest mirror in a response from the placer.
-    pub(super) from_placer: Option<Mirror>,
     /// The record for which the loops were last woken.
     announced: Option<Record>,
     /// Where the secondary listens.
@@ -50,12 +50,9 @@ pub(super) struct State {
     pub(super) allowed_bytes: u64,
     /// The size of the disk image that the file system is known to fill.
     pub(super) grown_bytes: u64,
-    pub(super) failure: Option<Failure>,
-    /// The end of the last process, if `failure` has accounted for it.
-    pub(super) last_end: Option<End>,
+    /// The revision of the pair for which a comparison runs, until the ledger has its result.
+    pub(super) verified_revision: Option<u64>,
     pub(super) step_problem: Option<String>,
-    /// When the first of the failed attempts to mount was made.
-    pub(super) mount_failing_since: Option<Instant>,
     pub(super) size_problem: Option<String>,
     /// The container image that the prefetch is waiting for.
     pub(super) awaited_image: Option<String>,
@@ -64,7 +61,7 @@ pub(super) struct State {
 impl State {
     /// The reconciler's last report, unless the disk hangs. The reconciler may then be waiting for that disk too.
     pub(super) fn current_report(&self) -> Option<CopyReport> {
-        let mut report = self.report.clone()?;
+        let mut report = self.memory.report()?.clone();
         report.awaited_image.clone_from(&self.awaited_image);
         if self.status.as_ref().is_some_and(|status| status.stalled) {
             report.state = CopyState::Failed;
@@ -72,20 +69,6 @@ impl State {
         }
         Some(report)
     }
-}
-
-/// An error that makes the copy unusable.
-#[derive(Clone)]
-pub(super) struct Failure {
-    pub(super) text: String,
-    pub(super) at: Instant,
-}
-
-/// A mirror and its volumes, as far as this node knows.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) struct Record {
-    pub(super) key: VolumeKey,
-    pub(super) mirror: Mirror,
 }
 
 /// Lets one of a copy's loops sleep without missing a change.
@@ -157,10 +140,7 @@ impl Slot {
 impl Mirrors {
     /// The copy's record in the local ledger, updated with what the placer has said since.
     pub(super) fn record(&self, slot: &Slot) -> Option<Record> {
-        let ledger = self.cell.state();
-        let (key, local) = ledger.volumes.mirror(slot.id)?;
-        let newer = slot.state().from_placer.clone().filter(|told| told.pair.revision > local.pair.revision);
-        Some(Record { key: key.clone(), mirror: newer.unwrap_or_else(|| local.clone()) })
+        slot.state().memory.record(&self.cell.state(), slot.id)
     }
 
     pub(super) fn follow_ledger(&self, slot: &Slot) {

@@ -10,8 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent_core::mirrors::Step;
-use agent_member::journal::of_job;
+use agent_core::mirrors::{Record, Step};
+use agent_member::{cell::session::random_nonce, journal::of_job};
 use api::EventRecord;
 use mirror::Role;
 use model::mirror::MirrorId;
@@ -24,7 +24,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::{
     Mirrors, Note, Stage,
-    slot::{Failure, Record, Slot, State},
+    slot::{Slot, State},
 };
 use crate::storage::volumes::mirrored::IndexLock;
 
@@ -91,19 +91,30 @@ impl CopyGuard {
         // The note outlasts the data, so that the next agent can finish an interrupted deletion.
         if_found(fs::remove_file(self.slot.dir.image()))?;
         self.slot.dir.remove()?;
-        if let Some(all) = if_found(File::open(self.mirrors.data.join(super::DIRECTORY)))? {
-            all.sync_all()?;
-        }
+        self.forget()
+    }
+
+    /// Moves the files to a new id, and leaves this copy empty. The copy must have no process.
+    pub(super) fn renumber(&self) -> io::Result<()> {
+        let id = MirrorId(random_nonce());
+        fs::rename(self.slot.dir.path(), self.mirrors.dir(id))?;
+        let forgotten = self.forget();
+        self.mirrors.adopt(&self.mirrors.slot(id))?;
+        forgotten
+    }
+
+    /// Forgets a copy whose directory is gone, and makes that durable.
+    fn forget(&self) -> io::Result<()> {
         self.mirrors.volumes.uncharge_mirror(self.id());
         *self.slot.state() = State::default();
         self.slot.wake();
         self.mirrors.shared.changed.notify_one();
-        Ok(())
+        let all = if_found(File::open(self.mirrors.data.join(super::DIRECTORY)))?;
+        all.map_or(Ok(()), |all| all.sync_all())
     }
 
-    /// Carries out a step. Those that need a current ledger consult it again, because it may just have caught up.
+    /// Carries out a step, unless it is one for the ledger.
     pub(super) fn take(&self, step: Step) -> io::Result<()> {
-        let cell = &self.mirrors.cell;
         match step {
             Step::Abort => {
                 self.mirrors.abort(&self.slot)?;
@@ -111,8 +122,10 @@ impl CopyGuard {
                 self.record_event("mirror_ended", why.as_deref().unwrap_or("the mirror process was killed"));
                 Ok(())
             }
-            Step::Delete if cell.state().volumes.is_discarded(cell.me(), self.id()) => self.delete(),
-            Step::Delete | Step::Restart { .. } => Ok(()),
+            Step::Delete => self.delete(),
+            Step::Restart { .. } | Step::Begin { .. } => Ok(()),
+            Step::SetAside => self.set_aside(),
+            Step::MarkConsistent => self.slot.dir.mark_consistent(),
             Step::Release => {
                 let _alone = self.lock_unused()?;
                 self.release()
@@ -124,7 +137,7 @@ impl CopyGuard {
             }
             Step::Rename => self.rename(),
             Step::Unregister => self.unregister(),
-            Step::Allocate => self.allocate().inspect_err(|error| self.fail(error)),
+            Step::Allocate => self.allocate(),
             Step::StartPrimary(pair) => self.start(Role::Primary { pair }),
             Step::StartSecondary => {
                 let address = self
@@ -145,15 +158,20 @@ impl CopyGuard {
         self.mirrors.journal.add(EventRecord { index: Some(key.index), ..of_job(kind, &key.job, text) });
     }
 
-    fn fail(&self, error: &io::Error) {
-        self.slot.state().failure = Some(Failure { text: error.to_string(), at: Instant::now() });
-    }
-
     fn start(&self, role: Role) -> io::Result<()> {
-        self.slot.state().last_end = None;
+        // The secondary's node must admit each primary anew.
+        self.slot.state().endpoint = None;
         let started = self.slot.dir.start(&self.mirrors.exe, role, &self.mirrors.tree.shim_cgroups());
         self.slot.wake();
-        started.map(drop).inspect_err(|error| self.fail(error))
+        started.map(drop)
+    }
+
+    /// The note makes the reconciler finish the work, also after a crash.
+    fn set_aside(&self) -> io::Result<()> {
+        let Some(record) = self.mirrors.record(&self.slot) else { return Ok(()) };
+        self.release()?;
+        self.unregister()?;
+        self.write_note(Note { key: record.key, stage: Stage::Diverged { from: self.id() } })
     }
 
     fn allocate(&self) -> io::Result<()> {
@@ -172,9 +190,7 @@ impl CopyGuard {
         self.mirrors.charge(&record)?;
         // Somebody may have deleted the whole directory.
         self.write_note(Note { key: record.key, stage: Stage::Mirrored })?;
-        self.slot.dir.allocate(bytes).inspect_err(|_| self.mirrors.volumes.uncharge_mirror(self.id()))?;
-        self.slot.state().failure = None;
-        Ok(())
+        self.slot.dir.allocate(bytes).inspect_err(|_| self.mirrors.volumes.uncharge_mirror(self.id()))
     }
 
     fn mount(&self) -> io::Result<()> {
@@ -244,7 +260,6 @@ impl CopyGuard {
             self.mirrors.volumes.register_mirror(&record.key, self.id());
         }
         self.write_note(Note { key: record.key, stage: Stage::Mirrored })
-            .inspect_err(|error| self.fail(error))
     }
 
     fn grow(&self) -> io::Result<()> {

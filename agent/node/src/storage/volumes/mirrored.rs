@@ -20,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use agent_core::mirrors::MirroredIndex;
 use host::{private_files, sweeps::Sweeps, sync::locked};
 use model::{
     ceilings::NodeCeilings, ids::Generation, mirror::MirrorId, node::IndexVolumes, obstacle::format_amount,
@@ -35,14 +36,6 @@ use tokio::sync::{OwnedRwLockWriteGuard, watch};
 use super::{Hold, Volumes, VolumesByJob, sizes::runs_using, subdirectories};
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// An index whose primary is on this node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MirroredIndex {
-    pub id: MirrorId,
-    /// Whether tasks, backups and commands may begin to use the volumes.
-    pub is_mounted: bool,
-}
 
 /// While this exists, no start, backup or command uses the volumes of an index.
 #[must_use]

@@ -14,7 +14,7 @@ use api::{
     },
 };
 use host::clock;
-use ledger::{Command, MirrorChange, MirrorStep, PairChange};
+use ledger::{Command, MirrorChange, MirrorStep, PairChange, level::LEVEL_2_1};
 use model::{error::Refusal, volume::VolumeKey};
 use placement::{intent::Intent, view::View};
 
@@ -87,7 +87,13 @@ impl ChangeHandler for calls::PromoteCopy {
         // A repeated request would fail the checks. The ledger does not apply it again, and returns its first answer.
         if ledger.previous_answer(&cx.stamp).is_none() {
             let now_ms = clock::now().wall_ms;
-            let request = promotion::Request { key: key.clone(), on, accept_loss: self.accept_loss, now_ms };
+            let request = promotion::Request {
+                key: key.clone(),
+                on,
+                accept_loss: self.accept_loss,
+                now_ms,
+                keeps_newer_copies: ledger.level >= LEVEL_2_1,
+            };
             let checked =
                 check_view(cx, move |intent, view| promotion::check(&request, &intent.volumes, view)).await?;
             mirror = checked.mirror;

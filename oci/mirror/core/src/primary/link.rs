@@ -3,13 +3,13 @@
 use alloc::collections::VecDeque;
 use core::{mem, ops::Range};
 
-use model::ids::NodeId;
+use model::{ids::NodeId, mirror::Position};
 
 use super::{Action, End, LinkProblem, Primary, VerificationState};
 use crate::{
     chunks::ChunkSet,
-    disk::{Disk, Stored},
-    message::{HEARTBEAT_MS, LinkId, Request, Response},
+    disk::Disk,
+    message::{Greeting, HEARTBEAT_MS, LinkId, Request, Response},
 };
 
 /// How often the shell calls [`Primary::tick`].
@@ -29,6 +29,8 @@ const MAX_BATCHES_IN_FLIGHT: usize = 4;
 pub(super) struct Link {
     id: LinkId,
     phase: Phase,
+    /// Whether the secondary's process stores the progress.
+    marks: bool,
     /// The requests without a response, oldest first.
     awaited: VecDeque<Awaited>,
     batch_bytes: u64,
@@ -40,7 +42,7 @@ pub(super) struct Link {
 pub(super) enum Phase {
     Greeting,
     /// The secondary has described its copy, which the primary may not change yet.
-    Greeted(Stored),
+    Greeted(Greeting),
     /// The secondary gets new writes, and the chunks that it lacks.
     CatchingUp,
     /// Every write has been sent.
@@ -55,8 +57,9 @@ pub(super) enum Awaited {
     Batch,
     Chunk,
     Comparison(Range<u64>),
+    CancelledComparison,
     Checkpoint { chunks: ChunkSet },
-    Flush { number: u64, chunks: ChunkSet },
+    Flush { number: u64, position: Position, chunks: ChunkSet },
     Seal,
 }
 
@@ -82,6 +85,7 @@ impl<D: Disk> Primary<D> {
         self.link = Some(Link {
             id,
             phase: Phase::Greeting,
+            marks: false,
             awaited: VecDeque::new(),
             batch_bytes: 0,
             stalled_ms: 0,
@@ -125,14 +129,18 @@ impl<D: Disk> Primary<D> {
         link.stalled_ms = 0;
         match (link.awaited.pop_front(), response) {
             (_, Response::Fenced) => self.finish(End::Deposed),
-            (Some(Awaited::Welcome), Response::Welcome(stored)) => {
-                link.phase = Phase::Greeted(stored);
+            (Some(Awaited::Welcome), Response::Welcome(greeting)) => {
+                link.phase = Phase::Greeted(greeting);
+                link.marks = greeting.progress.is_some();
                 self.problem = None;
             }
             (Some(Awaited::Comparison(chunks)), Response::Compared { differing }) => {
                 self.compared(chunks, differing)
             }
-            (Some(Awaited::Flush { number, .. }), Response::Done) => self.secondary_flushed(number),
+            (Some(Awaited::CancelledComparison), Response::Compared { .. }) => {}
+            (Some(Awaited::Flush { number, position, .. }), Response::Done) => {
+                self.secondary_flushed(number, position)
+            }
             (Some(Awaited::Seal), Response::Done) => self.finish(End::Stopped),
             (
                 Some(Awaited::Done | Awaited::Batch | Awaited::Chunk | Awaited::Checkpoint { .. }),
@@ -156,6 +164,7 @@ impl<D: Disk> Primary<D> {
         let elapsed_ms = now_ms.saturating_sub(before_ms).min(MAX_TICK_MS);
         self.timers.credit_ms = (self.timers.credit_ms + elapsed_ms).min(MAX_TICK_MS);
         self.check_timeouts(elapsed_ms);
+        self.flush_when_idle(elapsed_ms);
         self.timers.since_ping_ms += elapsed_ms;
         if self.timers.since_ping_ms + TICK_MS > HEARTBEAT_MS {
             self.timers.since_ping_ms = 0;
@@ -201,8 +210,16 @@ impl<D: Disk> Primary<D> {
                 self.differences.unsent.merge(chunks);
             }
         }
-        if let Some(verification) = self.running_verification() {
-            verification.state = VerificationState::Interrupted;
+        self.cancel_verification();
+    }
+
+    pub(super) fn cancel_verification(&mut self) {
+        let Some(verification) = self.running_verification() else { return };
+        verification.state = VerificationState::Interrupted;
+        for awaited in self.link.iter_mut().flat_map(|link| &mut link.awaited) {
+            if let Awaited::Comparison(_) = awaited {
+                *awaited = Awaited::CancelledComparison;
+            }
         }
     }
 
@@ -250,6 +267,10 @@ impl<D: Disk> Primary<D> {
 
     pub(super) fn phase(&self) -> Option<Phase> {
         self.link.as_ref().map(|link| link.phase)
+    }
+
+    pub(super) fn secondary_marks(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| link.marks)
     }
 
     pub(super) fn enter(&mut self, phase: Phase) {

@@ -5,20 +5,24 @@
 
 use core::{mem, ops::Range};
 
+use model::mirror::Position;
+
 use super::{
-    Action, Primary, Verification, VerificationState,
+    Action, Primary, Verification, VerificationMode, VerificationState,
     link::{Awaited, Phase},
 };
 use crate::{
     chunks::ChunkSet,
-    disk::{Baseline, Chunked, Digest, Disk, DiskError, Stored},
-    message::{MAX_COMPARED_CHUNKS, Request},
+    disk::{Baseline, Chunked, Digest, Disk, DiskError},
+    message::{Greeting, MAX_COMPARED_CHUNKS, Request},
 };
 
 /// The most chunks and comparisons in flight. This bounds memory, and how long one call keeps writes waiting.
 const WINDOW: usize = 2;
 /// Limits reading to 250 chunks a second. Holes are free.
 const MS_PER_CHUNK: u64 = 4;
+/// A verification in the background reads about 16 chunks a second.
+const MS_PER_BACKGROUND_CHUNK: u64 = 64;
 /// The secondary syncs after this many chunks, so that the first flush that waits for it is short.
 const CHUNKS_PER_CHECKPOINT: u64 = 32;
 
@@ -27,6 +31,8 @@ const CHUNKS_PER_CHECKPOINT: u64 = 32;
 pub(super) struct Differences {
     /// The other fields apply only to a copy that has stored this baseline.
     pub(super) baseline: Option<Baseline>,
+    /// The position of the last flush that the copy has finished.
+    pub(super) confirmed: Position,
     pub(super) unsent: ChunkSet,
     /// Sent since the last flush or checkpoint.
     pub(super) unflushed: ChunkSet,
@@ -55,14 +61,16 @@ impl<D: Disk> Primary<D> {
     }
 
     /// Starts to compare the copies, unless that is under way. Returns `false` if they are not connected and in sync.
-    ///
-    /// With `repair`, a secondary that differs is resynced, but only after the primary has read its whole disk image
-    /// without an error and the ledger has marked the secondary as out of sync.
-    pub fn verify(&mut self, repair: bool) -> bool {
+    pub fn verify(&mut self, mode: VerificationMode) -> bool {
         let in_sync = self.pair.in_sync && self.request().is_none();
         let possible = in_sync && self.is_serving() && self.phase() == Some(Phase::Live);
-        self.repairs = repair || (self.repairs && self.running_verification().is_some());
-        if possible && self.running_verification().is_none() {
+        // The background may have compared its first chunks days ago, so a user's request starts anew.
+        if self.verification_mode == VerificationMode::Background && mode > self.verification_mode {
+            self.cancel_verification();
+        }
+        let is_running = self.running_verification().is_some();
+        self.verification_mode = if is_running { mode.max(self.verification_mode) } else { mode };
+        if possible && !is_running {
             self.verification = Some(Verification {
                 state: VerificationState::Running,
                 total_chunks: self.disk.chunks(),
@@ -88,7 +96,7 @@ impl<D: Disk> Primary<D> {
         if let Some(Phase::Greeted(copy)) = self.phase()
             && !self.pair.in_doubt
         {
-            self.begin(copy);
+            self.begin(copy)?;
         }
         if self.phase() == Some(Phase::CatchingUp) {
             self.catch_up()?;
@@ -100,13 +108,19 @@ impl<D: Disk> Primary<D> {
         Ok(())
     }
 
-    fn begin(&mut self, copy: Stored) {
-        let known = copy.baseline.filter(|_| copy.baseline == self.differences.baseline);
+    fn begin(&mut self, Greeting { stored: copy, progress }: Greeting) -> Result<(), DiskError> {
+        // PROTOCOL mirror-position. The primary itself goes back in time if its snapshot includes the memory.
+        let acknowledged = progress.unwrap_or_default().acknowledged;
+        if acknowledged.epoch == self.stored.epoch && acknowledged > self.progress.acknowledged {
+            return Err(DiskError("it has gone back in time, and the secondary has newer writes".into()));
+        }
+        let went_back = progress.is_some_and(|progress| progress.reached < self.differences.confirmed);
+        let known = copy.baseline.filter(|_| copy.baseline == self.differences.baseline && !went_back);
         let resync = self.promised_at.is_none();
         if !resync && (known.is_none() || !copy.consistent) {
             // This is not the copy that the ledger may promote. The ledger has to learn that first.
             self.differences.baseline = None;
-            return;
+            return Ok(());
         }
         if known.is_none() {
             self.differences = Differences { uncompared: 0..self.disk.chunks(), ..Differences::default() };
@@ -122,6 +136,7 @@ impl<D: Disk> Primary<D> {
         self.differences.initial = self.differences.initial.max(self.differences.remaining());
         self.enter(Phase::CatchingUp);
         self.ask(Request::Begin { baseline, bytes: self.disk.bytes(), resync }, Awaited::Done);
+        Ok(())
     }
 
     fn catch_up(&mut self) -> Result<(), DiskError> {
@@ -188,7 +203,7 @@ impl<D: Disk> Primary<D> {
         verification.differing_chunks += differing.count() as u64;
         if verification.compared_chunks == verification.total_chunks {
             verification.state = VerificationState::Finished;
-            if verification.differing_chunks > 0 && self.repairs {
+            if verification.differing_chunks > 0 && self.verification_mode == VerificationMode::Repair {
                 self.differences.baseline = None;
             }
         }
@@ -198,11 +213,21 @@ impl<D: Disk> Primary<D> {
         self.count_awaited(|awaited| matches!(awaited, Awaited::Chunk | Awaited::Comparison(_))) < WINDOW
     }
 
+    fn ms_per_chunk(&self) -> u64 {
+        // Only a verification reads chunks while the secondary lacks nothing.
+        let is_verifying = self.phase() == Some(Phase::Live);
+        if is_verifying && self.verification_mode == VerificationMode::Background {
+            MS_PER_BACKGROUND_CHUNK
+        } else {
+            MS_PER_CHUNK
+        }
+    }
+
     fn has_credit(&self) -> bool {
-        self.timers.credit_ms >= MS_PER_CHUNK
+        self.timers.credit_ms >= self.ms_per_chunk()
     }
 
     fn spend_credit(&mut self) {
-        self.timers.credit_ms = self.timers.credit_ms.saturating_sub(MS_PER_CHUNK);
+        self.timers.credit_ms = self.timers.credit_ms.saturating_sub(self.ms_per_chunk());
     }
 }

@@ -82,6 +82,17 @@ pub struct Verification {
     pub differing_chunks: u64,
 }
 
+/// What a [`Verification`] is for. If two are requested, the later variant applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum VerificationMode {
+    /// Nobody waits for the result, so the disks are read slowly.
+    Background,
+    Check,
+    /// A secondary that differs is resynced, but only after the primary has read its whole disk image without an
+    /// error and the ledger has marked the secondary as out of sync.
+    Repair,
+}
+
 /// Whether a [`Verification`] has ended, and how.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -3,22 +3,27 @@
 use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
 use mirror_core::{Disk, DiskError, Stored};
+use model::mirror::Progress;
 
 pub(crate) type Block = u32;
 pub(crate) const BLOCK_BYTES: usize = size_of::<Block>();
 pub(crate) const CHUNK_BLOCKS: usize = 4;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Medium {
     pub(crate) stored: Stored,
     pub(crate) cached: Vec<Block>,
     pub(crate) durable: Vec<Block>,
+    pub(crate) progress: Option<Progress>,
+    durable_progress: Option<Progress>,
     /// The index and contents of each block that was written but not synced.
     unflushed: VecDeque<(usize, Block)>,
     pub(crate) writes: usize,
     pub(crate) reads: usize,
     /// Each operation takes the lowest bit, and fails if it is set.
     pub(crate) errors: u64,
+    /// Whether the progress can no longer be written.
+    pub(crate) rejects_marks: bool,
 }
 
 impl Medium {
@@ -29,6 +34,9 @@ impl Medium {
     /// Syncs only the first `writes` writes, like an `fsync` that began at that point.
     pub(crate) fn sync_until(&mut self, writes: usize) -> Result<(), DiskError> {
         let result = self.operate();
+        if result.is_ok() {
+            self.durable_progress = self.progress;
+        }
         let count = self.unflushed.len().saturating_sub(self.writes - writes);
         // Like Linux, a failed sync forgets that the pages were dirty.
         for (index, block) in self.unflushed.drain(..count).filter(|_| result.is_ok()) {
@@ -40,6 +48,10 @@ impl Medium {
     }
 
     pub(crate) fn cut_power(&mut self, mut survives: impl FnMut() -> bool) {
+        if !survives() {
+            self.progress = self.durable_progress;
+        }
+        self.durable_progress = self.progress;
         self.unflushed.retain(|_| survives());
         self.drop_clean_pages();
         self.unflushed.clear();
@@ -117,6 +129,20 @@ impl Disk for SimDisk {
         medium.operate()?;
         medium.stored = *stored;
         medium.operate()
+    }
+
+    fn progress(&self) -> Option<Progress> {
+        self.0.borrow().progress
+    }
+
+    fn mark(&mut self, progress: Option<Progress>) -> Result<(), DiskError> {
+        let mut medium = self.0.borrow_mut();
+        medium.operate()?;
+        if medium.rejects_marks {
+            return Err(DiskError("read-only file system".into()));
+        }
+        medium.progress = progress;
+        Ok(())
     }
 
     fn hash(data: &[u8]) -> [u8; 32] {

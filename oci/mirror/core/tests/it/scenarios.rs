@@ -1,6 +1,6 @@
 //! The costs, timeouts and rare cases that the simulation does not check. Node 0 starts as the primary.
 
-use mirror_core::{LinkId, PairChange, Primary, SILENCE_MS, STUCK_MS, VerificationState};
+use mirror_core::{LinkId, PairChange, Primary, SILENCE_MS, STUCK_MS, VerificationMode, VerificationState};
 use model::{ids::NodeId, mirror::Epoch};
 
 use crate::{disk::CHUNK_BLOCKS, world::World};
@@ -118,14 +118,14 @@ fn a_verification_repairs_a_difference_only_on_request() {
     let mut world = in_sync();
     world.medium(1).durable[17] = 0;
     world.medium(1).drop_clean_pages();
-    assert_eq!(world.drive(0, |core| core.verify(false)), Some(true));
+    assert_eq!(world.drive(0, |core| core.verify(VerificationMode::Check)), Some(true));
     for _ in 0..40 {
         world.run_tick();
     }
     assert_eq!(world.drive(0, |core| core.verification()).flatten().unwrap().differing_chunks, 1);
     assert!(world.pair().in_sync && !world.copies_are_equal());
 
-    assert_eq!(world.drive(0, |core| core.verify(true)), Some(true));
+    assert_eq!(world.drive(0, |core| core.verify(VerificationMode::Repair)), Some(true));
     run_until(&mut world, |world| !world.pair().in_sync);
     run_until(&mut world, |world| world.pair().in_sync);
     let result = world.drive(0, |core| core.verification()).flatten().unwrap();
@@ -166,4 +166,61 @@ fn after_a_recovery_flushes_and_the_resync_wait_until_the_primary_is_confirmed()
     world.change(PairChange::Confirm);
     run_until(&mut world, |world| world.pair().in_sync && world.oracle.acknowledged > 0);
     assert!(world.copies_are_equal());
+}
+
+#[test]
+fn a_secondary_that_has_gone_back_in_time_is_compared_before_it_counts_as_in_sync() {
+    let mut world = in_sync();
+    let snapshot = world.medium(1).clone();
+    world.write(0, 40, 1);
+    commit(&mut world);
+    world.kill(1);
+    *world.medium(1) = snapshot;
+    run_until(&mut world, |world| !world.pair().in_sync);
+    run_until(&mut world, |world| world.pair().in_sync);
+    assert!(world.copies_are_equal());
+}
+
+#[test]
+fn flushes_without_writes_change_nothing_and_the_last_acknowledgement_becomes_durable() {
+    let mut world = in_sync();
+    commit(&mut world);
+    let start_ms = world.now_ms;
+    run_until(&mut world, |world| world.now_ms > start_ms + 1_500);
+    world.flush(0);
+    world.run_tick();
+    for node in [0, 1] {
+        world.cut_power(node, || false);
+        let progress = world.medium(node).progress.unwrap();
+        assert_eq!((progress.reached.writes, progress.acknowledged.writes), (2, 2));
+    }
+}
+
+#[test]
+fn a_background_verification_is_slow_and_a_requested_one_starts_anew() {
+    let mut world = in_sync();
+    let verification = |world: &mut World| world.drive(0, |core| core.verification()).flatten().unwrap();
+    world.drive(0, |core| core.verify(VerificationMode::Background));
+    (0..3).for_each(|_| world.run_tick());
+    assert!((1..15).contains(&verification(&mut world).compared_chunks));
+
+    world.medium(1).cached[0] = 0;
+    world.drive(0, |core| core.verify(VerificationMode::Check));
+    (0..3).for_each(|_| world.run_tick());
+    let result = verification(&mut world);
+    assert_eq!((result.state, result.differing_chunks), (VerificationState::Finished, 1));
+}
+
+#[test]
+fn a_primary_whose_disk_has_turned_read_only_finishes_a_resync() {
+    let mut world = in_sync();
+    let start_ms = world.now_ms;
+    run_until(&mut world, |world| world.now_ms > start_ms + 1_500);
+    world.kill(1);
+    // No flush follows, so the stored progress stays behind.
+    world.write(0, 40, 1);
+    world.medium(0).rejects_marks = true;
+    run_until(&mut world, |world| world.now_ms > start_ms + 5_000);
+    assert!(world.copies_are_equal() && world.medium(1).stored.consistent);
+    assert_eq!(world.medium(1).progress.unwrap().reached.writes, 2);
 }

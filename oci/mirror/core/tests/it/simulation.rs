@@ -1,6 +1,6 @@
 //! Random faults and delays. `SEED=N` runs one seed and prints its faults, and `SEEDS=N` runs the first N.
 
-use mirror_core::{Pair, PairChange, PairRequest, Primary};
+use mirror_core::{Pair, PairChange, PairRequest, Primary, VerificationMode};
 use model::ids::NodeId;
 use rand_chacha::{
     ChaCha8Rng,
@@ -171,7 +171,7 @@ impl Simulation {
             Fault::NewSecondary => world.change(PairChange::SetSecondary(id)),
             Fault::Stop => _ = world.drive(node, Primary::stop),
             Fault::Grow => world.grow(node, 1 + dice.below(6)),
-            Fault::Verify => _ = world.drive(node, |core| core.verify(true)),
+            Fault::Verify => _ = world.drive(node, |core| core.verify(VerificationMode::Repair)),
             Fault::Recovery => self.recover(),
         }
     }

@@ -19,20 +19,26 @@ use model::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::AlertSettings;
-use crate::{Ledger, ROOT, Rejection, wording::excerpt};
+use crate::{
+    Ledger, ROOT, Rejection,
+    level::{self, LEVEL_2_1},
+    wording::excerpt,
+};
 
 const MAX_OWNER_RULES: usize = 100;
 /// Maximum number of rules across all owners. Root is exempt.
 const MAX_RULES: usize = 2_000;
 
 /// Root's built-in rules: name, problem kinds, and `for` in seconds.
-const DEFAULTS: [(&str, &[&str], u64); 10] = [
+const DEFAULTS: [(&str, &[&str], u64); 11] = [
     ("no-placer", &["no_majority", "no_placer"], 10),
     ("node-gone", &["nodes_gone"], 10),
     ("volume-unavailable", &["volume_unavailable"], 10),
     ("volume-degraded", &["volume_degraded"], 60),
+    ("volume-diverged", &["volume_diverged"], 0),
     ("volume-full", &["volume_full"], 60),
     ("node-problem", &["finding"], 120),
     ("job-failing", &["failing", "failed", "restarting"], 20),
@@ -66,6 +72,12 @@ impl ActiveRule {
     pub fn job(&self) -> Option<JobKey> {
         Some(JobKey { owner: self.owner.clone(), name: self.rule.job.clone()? })
     }
+}
+
+/// The lowest level at which a ledger accepts the rules in a job's document. covey 2.0.0 knows fewer problems.
+pub(crate) fn level_of_rules(document: &Value) -> u32 {
+    let is_new = |rule: &Rule| matches!(&rule.condition, Condition::Problem(kinds) if kinds.iter().any(|kind| kind == "volume_diverged"));
+    if rules_in(document).iter().any(is_new) { LEVEL_2_1 } else { level::first() }
 }
 
 fn is_default(owner: &str, name: &str) -> bool {

@@ -1,19 +1,19 @@
 //! Applies the steps of mirrors.
 
-use alloc::{collections::BTreeMap, format, string::String, sync::Arc};
+use alloc::{format, string::String, sync::Arc};
 
 use model::{
     error::Refusal,
-    ids::{JobKey, NodeId},
+    ids::{Generation, JobKey, NodeId},
     job::quantity::format_bytes,
-    mirror::MirrorId,
+    mirror::{Epoch, MirrorId, Position},
     volume::VolumeKey,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{MAX_MIRRORS, MAX_TENANT_MIRRORS, Mirror, MirrorChange, MirrorStep, Pair, PairChange};
+use super::{MAX_MIRRORS, MAX_TENANT_MIRRORS, Mirror, MirrorChange, MirrorStep, Pair, PairChange, Verified};
 use crate::{
-    Answer, Ledger, Rejection,
+    Answer, Ledger, Rejection, VolumeCopy, VolumeRecord,
     answer::{CHANGED, UNCHANGED},
     context::Context,
 };
@@ -39,12 +39,21 @@ impl Ledger {
             (MirrorChange::Discarded(node), _) => {
                 return Ok(Answer::done(Arc::make_mut(&mut self.volumes.discards).remove(&(node, step.id))));
             }
-            (MirrorChange::Create { .. }, _) if self.volumes.mirror(step.id).is_some() => {
+            (MirrorChange::Create { .. } | MirrorChange::SetAside { .. }, _)
+                if self.volumes.mirror(step.id).is_some() =>
+            {
                 return Ok(UNCHANGED);
             }
             (MirrorChange::Create { node, bytes, as_of }, _) => {
                 self.check_new_mirror(step, node, as_of)?;
-                Some(new_mirror(step.id, node, bytes, at.ms))
+                Some(Mirror::new(step.id, Pair::new(node), bytes, at.ms))
+            }
+            (MirrorChange::SetAside { node, bytes, epoch }, _) => {
+                self.check_may_hold_copies(node)?;
+                let revision = epoch.0.saturating_add(1);
+                let pair = Pair { epoch: Epoch(revision), revision, ..Pair::new(node) };
+                let mirror = Mirror { has_diverged: true, ..Mirror::new(step.id, pair, bytes, at.ms) };
+                return Ok(self.record_diverged_copy(at, key, mirror));
             }
             (_, None) => return Err(MirrorReason::NotMirrored { key: key.clone() }),
             (MirrorChange::Remove { revision }, Some(mirror)) => {
@@ -55,12 +64,25 @@ impl Ledger {
                 self.discard_copies(mirror.id, mirror.holders());
                 None
             }
-            (MirrorChange::Pair { revision, change }, Some(mirror)) => {
+            (MirrorChange::Pair { revision, change }, Some(mut mirror)) => {
                 self.check_pair_change(key, &mirror, change)?;
                 let pair = mirror.pair.changed(revision, change);
                 let pair = pair.ok_or_else(|| MirrorReason::Changed { key: key.clone() })?;
+                match change {
+                    PairChange::Begin(from) if from < mirror.acknowledged => return Ok(UNCHANGED),
+                    PairChange::Begin(from) => mirror.history.begin(pair.epoch, from),
+                    PairChange::ForcePrimary(_) => mirror.acknowledged = Position::default(),
+                    _ => {}
+                }
                 Some(self.replace_pair(at, mirror, pair))
             }
+            (MirrorChange::Acknowledged(position), Some(mirror)) => {
+                Some(Mirror { acknowledged: mirror.required_position([position]), ..mirror })
+            }
+            (MirrorChange::Verified { revision, differing_bytes }, Some(mirror)) => Some(Mirror {
+                verified: Some(Verified { at_ms: at.ms, revision, differing_bytes }),
+                ..mirror
+            }),
             (MirrorChange::Grow(bytes), Some(mirror)) => {
                 Some(Mirror { bytes: bytes.max(mirror.bytes), ..mirror })
             }
@@ -119,7 +141,9 @@ impl Ledger {
         let node = match change {
             PairChange::SetSecondary(node) | PairChange::ForcePrimary(node) => Some(node),
             PairChange::Promote | PairChange::MarkInSync => mirror.pair.secondary,
-            PairChange::MarkOutOfSync | PairChange::Restart | PairChange::Confirm => None,
+            PairChange::MarkOutOfSync | PairChange::Restart | PairChange::Confirm | PairChange::Begin(_) => {
+                None
+            }
         };
         let Some(node) = node else { return Ok(()) };
         self.check_may_hold_copies(node)?;
@@ -140,6 +164,31 @@ impl Ledger {
             self.discard_copies(mirror.id, core::mem::take(&mut mirror.former).into_keys());
         }
         mirror
+    }
+
+    /// Records a copy of the volumes of `key` as volumes that were set aside (PROTOCOL mirror-divergence).
+    fn record_diverged_copy(&mut self, at: &Context<'_>, key: &VolumeKey, mirror: Mirror) -> Answer {
+        let node = mirror.pair.primary;
+        // A late repetition of the request must not bring back a copy that a user has deleted.
+        if self.volumes.is_discarded(node, mirror.id) {
+            return UNCHANGED;
+        }
+        let aside = self.name_for_setting_aside(key);
+        self.volumes.mirrored.insert(mirror.id, aside.clone());
+        let original = self.volumes.get(key);
+        let names = original.map(|record| record.copy.names.clone()).unwrap_or_default();
+        let record = VolumeRecord {
+            copy: VolumeCopy { node, generation: Generation::default(), names },
+            node_name: self.member_name(node),
+            stack: None,
+            set_aside_from: Some(key.clone()),
+            renaming: false,
+            rights: original.map(|record| record.rights.clone()).unwrap_or_default(),
+            mirror: Some(mirror),
+            revision: at.index,
+        };
+        self.volumes.records.insert(aside, Arc::new(record));
+        CHANGED
     }
 
     /// Asks those of the nodes that are still members to delete their copies.
@@ -184,18 +233,6 @@ impl Ledger {
             }
             None => Ok(()),
         }
-    }
-}
-
-fn new_mirror(id: MirrorId, primary: NodeId, bytes: u64, now_ms: u64) -> Mirror {
-    Mirror {
-        id,
-        pair: Pair::new(primary),
-        bytes,
-        out_of_sync_since_ms: Some(now_ms),
-        former: BTreeMap::new(),
-        move_to: None,
-        handing_over: false,
     }
 }
 

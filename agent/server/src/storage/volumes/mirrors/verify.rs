@@ -33,7 +33,7 @@ impl DirectHandler for calls::VerifyVolumes {
 
     async fn respond(self, cx: &Context<'_>, local: &Arc<Containers>, client: Client<'_>) -> Responded<Self> {
         let mirror = read_state(cx, &self.job, self.index).await?.document;
-        if !mirror.status.state.is(MirrorState::InSync) {
+        if !mirror.status.state.is(MirrorState::InSync) && mirror.status.differing_bytes.is_none() {
             let message = format!("the volumes are {}", mirror.status.summary());
             return Err(Refusal::conflict(
                 message,
