@@ -202,11 +202,14 @@ experiments: build
 # optimised. A failure prints its seed; SEED=N runs only that seed.
 SEEDS ?= 2000
 SIM   := cargo nextest run --release --locked --profile long --run-ignored all $(addprefix --package ,model ledger placement gossip agent-core mirror-core simulation)
+SIM_JOBS    := test(=whole::whole_cell)
+SIM_VOLUMES := test(no_acknowledged_row_is_lost_without_a_report)
 sim:
 	$(needs) test
-	@SEEDS=$(SEEDS) $(SIM) -E 'not test(=whole::whole_cell)'
-# Only every twentieth seed of the whole cell is a long run.
-	@SEEDS=$$((20 * $(SEEDS))) $(SIM) -E 'test(=whole::whole_cell)'
+	@SEEDS=$(SEEDS) $(SIM) -E 'not ($(SIM_JOBS) | $(SIM_VOLUMES))'
+# These two print the simulated time and the faults. Only every twentieth seed with jobs is a long run.
+	@SEEDS=$$((20 * $(SEEDS))) $(SIM) --no-capture -E '$(SIM_JOBS)'
+	@SEEDS=$$((4 * $(SEEDS))) $(SIM) --no-capture -E '$(SIM_VOLUMES)'
 
 # A failure prints its seed; SEED=N repeats the same faults.
 MINUTES ?= 120

@@ -171,6 +171,31 @@ impl Cell {
         self.net.lose_ledger(id);
     }
 
+    pub(crate) fn snapshot(&self, id: NodeId) -> MemoryDisk {
+        self.nodes[&id].disk.copy()
+    }
+
+    /// Puts the disk of a node that is off back to a snapshot.
+    pub(crate) fn revert(&mut self, id: NodeId, snapshot: &MemoryDisk) {
+        self.nodes.get_mut(&id).unwrap().disk = snapshot.copy();
+    }
+
+    /// Whether a majority of the voters has all of the node's entries without it, and whether a majority of each set
+    /// of voters that was replaced after the snapshot knows that without it. Raft cannot survive a revert otherwise.
+    pub(crate) fn may_revert(&self, id: NodeId, snapshot: &MemoryDisk) -> bool {
+        let others_have = |voters: &BTreeSet<NodeId>, index: u64| {
+            let has_entry = |other: &&NodeId| **other != id && self.nodes[*other].disk.last_index() >= index;
+            !voters.contains(&id) || voters.iter().filter(has_entry).count() * 2 > voters.len()
+        };
+        let changes = self.memberships.values().zip(self.memberships.keys().skip(1));
+        let mut forgotten = changes.filter(|(_, index)| **index > snapshot.last_index());
+        let last = self.nodes[&id].disk.last_index();
+        self.voter_sets_in_force().iter().all(|voters| others_have(voters, last))
+            && forgotten.all(|(replaced, index)| {
+                replaced.get_joint_config().iter().all(|voters| others_have(voters, *index))
+            })
+    }
+
     /// Removes nodes whose Raft core has stopped, so that they can be started again. The real agent's
     /// `RaftSupervisor` restarts the core.
     pub(crate) fn remove_stopped(&mut self) {

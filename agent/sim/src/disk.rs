@@ -13,7 +13,7 @@ use raft::{Disk, DiskChange, DiskError, MetaKey};
 
 use super::runtime::{chance, now, random_in, sleep_until};
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Stored {
     log: BTreeMap<u64, Vec<u8>>,
     notes: BTreeMap<MetaKey, Vec<u8>>,
@@ -31,6 +31,17 @@ pub(crate) struct MemoryDisk(Arc<Mutex<Stored>>);
 impl MemoryDisk {
     pub(crate) fn set_full(&self, full: bool) {
         self.0.lock().unwrap().full = full;
+    }
+
+    /// Another disk with the same contents.
+    pub(crate) fn copy(&self) -> MemoryDisk {
+        let stored = self.0.lock().unwrap().clone();
+        MemoryDisk(Arc::new(Mutex::new(Stored { full: false, ..stored })))
+    }
+
+    /// The index of the last entry in the log.
+    pub(crate) fn last_index(&self) -> u64 {
+        self.0.lock().unwrap().log.last_key_value().map_or(0, |(index, _)| *index)
     }
 
     pub(crate) fn damaged_records(&self) -> Vec<String> {

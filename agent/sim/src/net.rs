@@ -37,12 +37,21 @@ struct State {
     live: BTreeMap<NodeId, Raft<SimTypeConfig>>,
     /// One-way cuts: messages from the first node to the second are lost.
     cuts: BTreeSet<(NodeId, NodeId)>,
+    /// Machines that neither send nor receive, because they are frozen.
+    paused: BTreeSet<NodeId>,
     /// Nodes that have lost their ledger, and are not admitted again.
     lost_ledgers: BTreeSet<NodeId>,
     /// The message loss rate, in thousandths.
     loss: u64,
     /// Chunks of snapshots that were delivered.
     chunks: u64,
+}
+
+impl State {
+    /// Whether messages from one node to the other are lost.
+    fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
+        self.cuts.contains(&(from, to)) || self.paused.contains(&from) || self.paused.contains(&to)
+    }
 }
 
 #[derive(Clone, Default)]
@@ -79,6 +88,19 @@ impl Net {
         self.0.lock().unwrap().cuts.insert((from, to));
     }
 
+    pub(crate) fn set_paused(&self, node: NodeId, is_paused: bool) {
+        let paused = &mut self.0.lock().unwrap().paused;
+        if is_paused {
+            paused.insert(node);
+        } else {
+            paused.remove(&node);
+        }
+    }
+
+    pub(crate) fn is_paused(&self, node: NodeId) -> bool {
+        self.0.lock().unwrap().paused.contains(&node)
+    }
+
     pub(crate) fn chunks(&self) -> u64 {
         self.0.lock().unwrap().chunks
     }
@@ -96,19 +118,19 @@ impl Net {
     /// Whether a message that arrives now is delivered.
     pub(crate) fn delivers(&self, from: NodeId, to: NodeId) -> bool {
         let state = self.0.lock().unwrap();
-        !state.cuts.contains(&(from, to)) && !chance(state.loss)
+        !state.is_cut(from, to) && !chance(state.loss)
     }
 
     /// Whether the link is cut in at least one direction.
     pub(crate) fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
-        let cuts = &self.0.lock().unwrap().cuts;
-        cuts.contains(&(one, other)) || cuts.contains(&(other, one))
+        let state = self.0.lock().unwrap();
+        state.is_cut(one, other) || state.is_cut(other, one)
     }
 
     /// Whether the link is cut in exactly one direction.
     pub(crate) fn is_cut_one_way(&self, one: NodeId, other: NodeId) -> bool {
-        let cuts = &self.0.lock().unwrap().cuts;
-        cuts.contains(&(one, other)) != cuts.contains(&(other, one))
+        let state = self.0.lock().unwrap();
+        state.is_cut(one, other) != state.is_cut(other, one)
     }
 
     /// Waits for the delay of a message. Returns whether it is delivered.

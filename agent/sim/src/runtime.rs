@@ -36,6 +36,8 @@ struct Executor {
     next: Cell<u64>,
     ready: Ready,
     tasks: RefCell<BTreeMap<TaskId, Entry>>,
+    /// The groups that are paused, each with its tasks that were woken meanwhile.
+    paused: RefCell<BTreeMap<Group, Vec<TaskId>>>,
     timers: RefCell<BinaryHeap<Reverse<(u64, u64, TimerRef)>>>,
 }
 
@@ -90,6 +92,7 @@ pub(crate) fn run<T: Send + 'static>(seed: u64, main: impl Future<Output = T> + 
         next: Cell::new(0),
         ready: Ready::default(),
         tasks: RefCell::default(),
+        paused: RefCell::default(),
         timers: RefCell::default(),
     });
     WORLD.set(Some(world.clone()));
@@ -124,6 +127,9 @@ impl Executor {
             // The task was killed or has ended.
             None => return,
             Some(entry) => {
+                if let Some(waiting) = self.paused.borrow_mut().get_mut(&entry.group) {
+                    return waiting.push(id);
+                }
                 (entry.group, entry.waker.clone(), entry.task.take().expect("polled one at a time"))
             }
         };
@@ -205,6 +211,17 @@ pub(crate) fn kill(group: Group) {
     let world = world();
     let killed: Vec<_> = world.tasks.borrow_mut().extract_if(.., |_, entry| entry.group == group).collect();
     drop(killed);
+}
+
+/// Stops polling the tasks of a group, until [`resume`].
+pub(crate) fn pause(group: Group) {
+    world().paused.borrow_mut().entry(group).or_default();
+}
+
+pub(crate) fn resume(group: Group) {
+    let world = world();
+    let waiting = world.paused.borrow_mut().remove(&group);
+    world.ready.lock().unwrap().extend(waiting.unwrap_or_default());
 }
 
 /// Virtual time in nanoseconds.

@@ -8,6 +8,7 @@ mod agent;
 mod checks;
 mod clients;
 mod convergence;
+mod faults;
 mod features;
 mod history;
 mod machine;
@@ -19,14 +20,18 @@ mod rules;
 mod runner;
 mod sessions;
 mod simulation;
+mod statistics;
+mod storage;
 mod store;
 mod stream;
 mod voters;
 mod world;
 
-use std::{collections::BTreeMap, ops::Range, sync::Mutex};
+use std::{ops::Range, sync::Mutex};
 
-use self::{clients::spawn_request, rules::Rule, simulation::Simulation, world::TraceMode};
+use self::{
+    clients::spawn_request, rules::Rule, simulation::Simulation, statistics::Statistics, world::TraceMode,
+};
 use super::{
     runtime::{chance, random_in, run},
     seeds::{self, seeds},
@@ -45,7 +50,7 @@ const LONG_RUN_INTERVAL: u64 = 20;
 /// Statistics of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Outcome {
-    event_counts: BTreeMap<String, u32>,
+    statistics: Statistics,
     acknowledged: usize,
     elections: usize,
     /// The time from the last fault until all tasks were running again.
@@ -64,12 +69,20 @@ async fn scenario(seed: u64, telling: TraceMode, without: Option<Rule>) -> Resul
         spawn_request(&run.world, true);
     }
     run.advance(random_in(1..2_000)).await;
+    // The runs with a planted bug are spared, because further faults would only hide it.
+    let has_lasting_faults = without.is_none() && chance(500);
     for _ in 0..random_in(actions) {
+        if has_lasting_faults && chance(200) {
+            run.inject_lasting_fault(run.any_node());
+        } else if has_lasting_faults && chance(100) {
+            run.end_lasting_faults().await;
+        }
         run.random_action().await;
         run.check_result()?;
     }
     let mut outcome = Outcome::default();
     run.set_loss(0);
+    run.end_lasting_faults().await;
     run.stop_faults();
     if let Some(side) = run.majority_side().filter(|_| chance(700)) {
         outcome.recovery_ms =
@@ -83,8 +96,8 @@ async fn scenario(seed: u64, telling: TraceMode, without: Option<Rule>) -> Resul
     run.stop_faults();
     outcome.convergence_ms = run.wait_until(CONVERGENCE_TIMEOUT_MS, convergence::has_converged).await?;
     outcome.elections = run.cell.elections();
+    outcome.statistics = run.statistics();
     let mut world = run.world.lock().unwrap();
-    outcome.event_counts = std::mem::take(&mut world.event_counts);
     outcome.acknowledged = world.checks.acked.count();
     outcome.trace = world.take_trace();
     Ok(outcome)
@@ -110,9 +123,7 @@ fn run_seeds(seeds: Range<u64>, all: &Mutex<Outcome>, without: Option<Rule>) -> 
     seeds::run_seeds(seeds, |seed| {
         let outcome = run(seed, scenario(seed, telling, without)).0?;
         let mut all = all.lock().unwrap();
-        for (what, times) in outcome.event_counts {
-            *all.event_counts.entry(what).or_default() += times;
-        }
+        all.statistics.add(outcome.statistics);
         all.acknowledged += outcome.acknowledged;
         all.elections += outcome.elections;
         all.recovery_ms = all.recovery_ms.max(outcome.recovery_ms);
@@ -130,7 +141,8 @@ fn whole_cell() {
         panic!("{text}\nreplay it with: {}", replay_command(seed, rule_from_environment()));
     }
     let all = all.into_inner().unwrap();
-    println!("{count} seeds: {all:?}");
+    println!("jobs and updates: {}", all.statistics);
+    println!("longest recovery {} ms, longest convergence {} ms", all.recovery_ms, all.convergence_ms);
     if count >= 10_000 {
         // Make sure that the runs actually exercised each kind of event.
         let count = count / LONG_RUN_INTERVAL as usize;
@@ -165,7 +177,7 @@ fn whole_cell() {
         ];
         for what in often {
             assert!(
-                all.event_counts.get(what).is_some_and(|n| *n as usize > count / 400),
+                all.statistics.events.get(what).is_some_and(|n| *n as usize > count / 400),
                 "{what} is rare: {all:?}"
             );
         }

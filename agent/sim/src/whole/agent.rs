@@ -8,6 +8,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use agent_core::{
+    cell::placer_sources::Acting,
     event::{Action, Event, RunEvent},
     network::addresses::AddressBook,
     node::{NodeConfig, NodeCore},
@@ -49,6 +50,8 @@ pub(super) struct Agent {
     pub(super) session: Option<(SessionId, StreamId)>,
     /// The node that opened the session.
     pub(super) known_placer: Option<NodeId>,
+    /// The newest placer that has sent a hello.
+    pub(super) newest_placer: Option<Acting>,
     pub(super) swim: Swim,
     pub(super) placer: Placer,
     pub(super) standby: Standby,
@@ -63,6 +66,7 @@ impl World {
         view: Arc<LedgerView>,
         heard: ResponseTracker,
     ) {
+        self.start_storage(id, group, view.clone());
         let machine = self.machines.get_mut(&id).unwrap();
         // A restart may bring a newer version of covey.
         if machine.epoch > 0 && chance(400) {
@@ -70,6 +74,7 @@ impl World {
         }
         machine.epoch += 1;
         let epoch = machine.epoch;
+        machine.clocks.start_agent(machine.now().mono_ms);
         let now = machine.now();
         let after_boot = std::mem::replace(&mut machine.after_boot, false);
         let config = NodeConfig {
@@ -98,6 +103,7 @@ impl World {
             hello_stream: None,
             session: None,
             known_placer: None,
+            newest_placer: None,
             swim: Swim::new(id, epoch),
             placer: Placer::new(id, raft, view, heard),
             standby: Standby::default(),
@@ -110,6 +116,7 @@ impl World {
         let world = self.weak();
         spawn_in(group, async move {
             while let Some(world) = world.upgrade() {
+                world.lock().unwrap().keep_time(id);
                 world.lock().unwrap().tick(id);
                 drop(world);
                 sleep(TICK_INTERVAL).await;
@@ -153,7 +160,10 @@ impl World {
             self.log(|_| format!("n{}     {action:?}", id.0));
             match action {
                 Action::Store { ticket, changes } => {
-                    self.checks.writes(id, &changes);
+                    // A disk with a fault stores nothing, so the next agent may find an older generation.
+                    if self.machines[&id].disk_fault.is_none() {
+                        self.checks.writes(id, &changes);
+                    }
                     self.store(id, ticket, changes);
                 }
                 Action::Welcome(welcome) => self.welcome(id, welcome),
@@ -263,6 +273,9 @@ impl World {
                 let agent = self.agents.get_mut(&id).unwrap();
                 let before = agent.hello_stream.replace(stream);
                 agent.known_placer = Some(hello.placer);
+                if agent.newest_placer.is_none_or(|known| known.activation < hello.activation) {
+                    agent.newest_placer = Some(Acting { node: hello.placer, activation: hello.activation });
+                }
                 if let Some(before) = before {
                     self.send(before, Direction::ToPlacer, Frame::End);
                 }

@@ -19,6 +19,7 @@ mod lost_nodes;
 mod offers;
 mod placers;
 mod promises;
+mod rows;
 mod taken_back;
 mod together;
 pub(super) mod updates_end;
@@ -27,10 +28,12 @@ mod volume_affinity;
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::event::{RunId, StoreChange};
-use ledger::{Entry, Ledger};
+use ledger::{Entry, Ledger, Mirror};
 use model::{
     ids::{Activation, Generation, JobKey, NodeId, TaskKey, Uid},
+    mirror::{MirrorId, Position},
     task::Report,
+    volume::VolumeKey,
 };
 use placement::{
     intent::{Intent, Verdict},
@@ -38,7 +41,10 @@ use placement::{
 };
 use wire::PlacerCommand;
 
-use super::machine::Machine;
+use super::{
+    machine::Machine,
+    storage::disk::{DataDisk, Row},
+};
 
 #[derive(Default)]
 pub(super) struct Checks {
@@ -56,6 +62,7 @@ pub(super) struct Checks {
     lost_nodes: lost_nodes::LostNodes,
     taken_back: taken_back::TakenBack,
     placers: placers::Placers,
+    pub(super) rows: rows::Rows,
     pub(super) promises: promises::Promises,
     /// The highest ledger index checked so far. All ledgers are equal at a given index, so each index is
     /// checked once.
@@ -164,7 +171,7 @@ impl Checks {
     /// Checks that a run is allowed to start. `restart_at` identifies the task's latest requested restart,
     /// and `epoch` is the epoch of the node's agent.
     pub(super) fn starts(&mut self, id: NodeId, run: RunId, restart_at: u64, epoch: u64, now_ms: u64) {
-        let verdict = self.finished.starts(id, run);
+        let verdict = self.finished.starts(id, run, now_ms);
         self.record("finished", verdict);
         let verdict = self.evictions.starts(id, run, restart_at, epoch, now_ms);
         self.record("evictions", verdict);
@@ -184,6 +191,26 @@ impl Checks {
         let returns = found == Ok(true);
         self.record("volume_affinity", found.map(drop));
         returns
+    }
+
+    pub(super) fn mounts_mirror(&mut self, id: NodeId, mirror: &Mirror, disks: &BTreeMap<NodeId, DataDisk>) {
+        let verdict = self.rows.mounts_mirror(id, mirror, disks);
+        self.record("rows", verdict);
+    }
+
+    pub(super) fn acknowledges_mirrored(&mut self, mirror: MirrorId, row: Row, position: Position) {
+        let verdict = self.rows.acknowledges_mirrored(mirror, row, position);
+        self.record("rows", verdict);
+    }
+
+    pub(super) fn mounts_plain(&mut self, id: NodeId, key: &VolumeKey, run: RunId, has: &BTreeSet<Row>) {
+        let verdict = self.rows.mounts_plain(id, key, run, has);
+        self.record("rows", verdict);
+    }
+
+    pub(super) fn acknowledges_plain(&mut self, id: NodeId, key: &VolumeKey, run: RunId, row: Row) {
+        let verdict = self.rows.acknowledges_plain(id, key, run, row);
+        self.record("rows", verdict);
     }
 
     pub(super) fn writes(&mut self, id: NodeId, changes: &[StoreChange]) {
@@ -232,6 +259,13 @@ impl Checks {
     /// lost.
     pub(super) fn nodes_lost(&mut self, activation: Option<Activation>, gone: BTreeSet<NodeId>) -> bool {
         self.copies.nodes_lost(activation, gone, self.generations.newest())
+    }
+
+    /// Called when a node loses the records and the promise that it has kept only in memory since its disk failed.
+    pub(super) fn loses_records(&mut self, id: NodeId) {
+        self.copies.excuse(id, self.generations.newest());
+        self.promises.forget(id);
+        self.generations.forget(id);
     }
 
     /// Whether a placer has considered the run's node lost since the run was offered.

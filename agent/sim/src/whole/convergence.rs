@@ -20,7 +20,7 @@ use super::{
 };
 
 /// The node that acts as the placer, with the newest ledger.
-fn active_placer(world: &World) -> Option<(NodeId, &Agent, Arc<Ledger>)> {
+pub(super) fn active_placer(world: &World) -> Option<(NodeId, &Agent, Arc<Ledger>)> {
     let acting = world.agents.iter().filter(|(_, agent)| agent.placer.lease.activation().is_some());
     let (id, agent) = acting.max_by_key(|(_, agent)| agent.placer.lease.activation())?;
     Some((*id, agent, world.ledger(*id)))
@@ -122,7 +122,7 @@ fn waits_for_job(agent: &Agent, name: &JobKey) -> bool {
 /// Checks that exactly the desired copies run, and that the placer has nothing left to do.
 pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
     let world = simulation.world.lock().unwrap();
-    let Some((_, agent, ledger)) = active_placer(&world) else { return Err(no_placer(&world)) };
+    let Some((placer, agent, ledger)) = active_placer(&world) else { return Err(no_placer(&world)) };
     let core = &agent.placer.core;
     let Some(plan) = core.plan().filter(|plan| plan.is_empty()) else {
         return Err("a plan is not carried out".into());
@@ -190,7 +190,16 @@ pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
         }
     }
     services_are_known(&world, &ledger)?;
+    placer_is_known(&world, placer)?;
     world.checks.acked.all_in(&agent.placer.view.ledger())
+}
+
+/// Checks that each node would send its requests to the placer (PROTOCOL newest-placer).
+fn placer_is_known(world: &World, placer: NodeId) -> Result<(), String> {
+    match world.agents.keys().map(|id| (id, world.placer_of(*id))).find(|(_, known)| *known != Some(placer)) {
+        Some((id, known)) => Err(format!("n{} takes {known:?} for the placer, which is n{}", id.0, placer.0)),
+        None => Ok(()),
+    }
 }
 
 /// Checks that the endpoints known to each node are exactly the ready service tasks.

@@ -15,7 +15,11 @@ use model::{
 };
 use serde_json::Value;
 
-use super::{store::Store, world::now_ms};
+use super::{
+    faults::{clock::Clocks, disk::DiskFault},
+    store::Store,
+    world::now_ms,
+};
 use crate::runtime::{Group, chance, random_in};
 
 /// The ledger level of the version to which nodes are upgraded.
@@ -71,8 +75,7 @@ pub(super) struct Machine {
     booted_ms: u64,
     /// Whether no agent has started since the last boot.
     pub(super) after_boot: bool,
-    /// The offset of the machine's wall clock.
-    skew_ms: u64,
+    pub(super) clocks: Clocks,
     /// The index of the activation that was in force when the ledger admitted this node. It is the node's
     /// initial promise (PROTOCOL agent-promise).
     pub(super) admitted: u64,
@@ -80,6 +83,7 @@ pub(super) struct Machine {
     pub(super) epoch: u64,
     pub(super) info: NodeInfo,
     pub(super) store: Store,
+    pub(super) disk_fault: Option<DiskFault>,
     pub(super) runs: BTreeMap<RunId, Container>,
     /// How often each copy was evicted here.
     pub(super) evicted: BTreeMap<(TaskKey, Generation), u32>,
@@ -137,17 +141,19 @@ impl Machine {
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,
+            disk_failed: false,
             network: Default::default(),
         };
         Machine {
             power: None,
             booted_ms: 0,
             after_boot: true,
-            skew_ms: random_in(0..7_200_000),
+            clocks: Clocks::new(random_in(0..7_200_000)),
             admitted: 0,
             epoch: 0,
             info,
             store: Store::default(),
+            disk_fault: None,
             runs: BTreeMap::new(),
             evicted: BTreeMap::new(),
             failing_job: None,
@@ -158,6 +164,7 @@ impl Machine {
     pub(super) fn switch_on(&mut self, group: Group) {
         self.power = Some(group);
         self.after_boot = true;
+        self.clocks.boot();
         self.booted_ms = now_ms() - random_in(1_000..5_000);
     }
 
@@ -200,9 +207,9 @@ impl Machine {
         self.runs.iter().map(found).collect()
     }
 
-    /// Returns the time according to this machine's clocks.
+    /// Returns the time of this machine's monotonic clock, and the cell's time on it.
     pub(super) fn now(&self) -> Now {
-        Now { mono_ms: now_ms() - self.booted_ms, wall_ms: now_ms() + self.skew_ms }
+        self.clocks.now(now_ms() - self.booted_ms)
     }
 
     /// Milliseconds until its monotonic clock shows this time.

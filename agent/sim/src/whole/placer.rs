@@ -9,7 +9,7 @@ use std::{
 
 use agent_core::place::{
     PlacerAction, PlacerConfig, PlacerCore, PlacerEvent,
-    lease::{LeaderObservation, LeaseStep, PlacerLease},
+    lease::{LeaderObservation, LeaseStep, MAX_QUORUM_AGE_MS, PlacerLease},
     node_liveness::NodeLiveness,
 };
 use ledger::{Answer, Command, Entry, Ledger};
@@ -130,6 +130,10 @@ impl Placer {
     fn votes(&self) -> bool {
         let metrics = self.metrics.borrow();
         metrics.membership_config.membership().voter_ids().any(|id| id == metrics.id)
+    }
+
+    pub(super) fn has_quorum(&self) -> bool {
+        self.observation(None).quorum_age_ms.is_some_and(|age_ms| age_ms < MAX_QUORUM_AGE_MS)
     }
 
     pub(super) fn leader(&self) -> Option<NodeId> {

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, env, fs};
 
-use super::{replay_command, rules::Rule, scenario, world::TraceMode};
+use super::{rules::Rule, scenario, world::TraceMode};
 use crate::{runtime::run, seeds::run_seeds};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/whole/planted_seeds.txt");
@@ -45,6 +45,13 @@ fn expected_failures(rule: Rule) -> &'static [&'static str] {
         Rule::WaitForData | Rule::VolumeRecords => &["volume_affinity"],
         Rule::LimitBelowUse => &["killed_by_limit"],
         Rule::KeepAfterLoss => &["failed_machines"],
+        Rule::SecondaryPosition | Rule::PrimaryPosition | Rule::Witness | Rule::MoveAfterStop => {
+            &["rows: lost"]
+        }
+        Rule::SetAside => &["after 30000 ms lost"],
+        Rule::NoticeFailedDisk | Rule::FullIsNotFailed | Rule::NewestPlacer | Rule::FormerVoter => {
+            unreachable!("{rule:?} has its own scenario")
+        }
     }
 }
 
@@ -52,44 +59,45 @@ fn is_expected(rule: Rule, failure: &str) -> bool {
     expected_failures(rule).iter().any(|check| failure.starts_with(check))
 }
 
-/// Runs one seed with the rule disabled. Returns the failure, or `None` if all checks passed.
-fn failure_without(rule: Rule, seed: u64) -> Option<String> {
-    run(seed, scenario(seed, TraceMode::Off, Some(rule))).0.err()
-}
-
 /// Finds a seed that fails for the expected reason without the rule. Breaking one rule can also trip other checks first.
-fn search(rule: Rule) -> u64 {
+fn search(rule: Rule, failure_of: impl Fn(u64) -> Option<String> + Sync) -> u64 {
     let found = run_seeds(0..MAX_SEEDS, |seed| {
-        failure_without(rule, seed).filter(|failure| is_expected(rule, failure)).map_or(Ok(()), Err)
+        failure_of(seed).filter(|failure| is_expected(rule, failure)).map_or(Ok(()), Err)
     });
     let Some((seed, failure)) = found else { panic!("no check fails when {rule:?} is disabled") };
-    println!("{}\n  {failure:.200}", replay_command(seed, Some(rule)));
-    assert_eq!(
-        failure_without(rule, seed),
-        Some(failure),
-        "the seed must fail in the same way when it runs alone"
-    );
+    println!("without {rule:?}, seed {seed} fails: {failure:.200}");
+    assert_eq!(failure_of(seed), Some(failure), "the seed must fail in the same way when it runs alone");
     seed
+}
+
+fn stored_seeds() -> BTreeMap<String, u64> {
+    let stored = fs::read_to_string(FILE).unwrap();
+    let lines = stored.lines().map(|line| line.split_once(' ').unwrap());
+    lines.map(|(rule, seed)| (rule.to_owned(), seed.parse().unwrap())).collect()
+}
+
+/// Asserts that the rule's stored seed fails for the expected reason. `failure_of` runs a seed with the rule disabled,
+/// and returns `None` if all checks pass.
+pub(super) fn assert_noticed(rule: Rule, failure_of: impl Fn(u64) -> Option<String> + Sync) {
+    let name = format!("{rule:?}");
+    let failure = stored_seeds().get(&name).and_then(|seed| failure_of(*seed));
+    if failure.as_ref().is_some_and(|failure| is_expected(rule, failure)) {
+        return;
+    }
+    assert!(
+        env::var_os("UPDATE").is_some(),
+        "without {name}, the stored seed gives {failure:?}; run this test with UPDATE=1 to search for a new seed"
+    );
+    let seed = search(rule, failure_of);
+    let mut seeds = stored_seeds();
+    seeds.insert(name, seed);
+    let text: String = seeds.iter().map(|(rule, seed)| format!("{rule} {seed}\n")).collect();
+    fs::write(FILE, text).unwrap();
 }
 
 #[test]
 fn without_any_one_rule_its_stored_seed_fails_a_check() {
-    let stored = fs::read_to_string(FILE).unwrap();
-    let lines = stored.lines().map(|line| line.split_once(' ').unwrap());
-    let mut seeds: BTreeMap<String, u64> =
-        lines.map(|(rule, seed)| (rule.to_owned(), seed.parse().unwrap())).collect();
     for rule in Rule::ALL {
-        let name = format!("{rule:?}");
-        let failure = seeds.get(&name).and_then(|seed| failure_without(rule, *seed));
-        if failure.as_ref().is_some_and(|failure| is_expected(rule, failure)) {
-            continue;
-        }
-        assert!(
-            env::var_os("UPDATE").is_some(),
-            "without {name}, the stored seed gives {failure:?}; run this test with UPDATE=1 to search for a new seed"
-        );
-        seeds.insert(name, search(rule));
-        let text: String = seeds.iter().map(|(rule, seed)| format!("{rule} {seed}\n")).collect();
-        fs::write(FILE, text).unwrap();
+        assert_noticed(rule, |seed| run(seed, scenario(seed, TraceMode::Off, Some(rule))).0.err());
     }
 }

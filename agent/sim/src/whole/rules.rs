@@ -81,9 +81,28 @@ pub(super) enum Rule {
     WaitForData,
     /// Disables PROTOCOL volume-in-ledger: a placer knows only the volumes that nodes have reported to it.
     VolumeRecords,
+    /// Disables PROTOCOL failed-disk: a node does not notice that its disk is read-only, and retries its writes forever.
+    NoticeFailedDisk,
+    /// Disables part of PROTOCOL failed-disk: a node gives up its work when its disk is merely full.
+    FullIsNotFailed,
+    /// Disables PROTOCOL newest-placer: a node prefers the leader that its Raft core names, however old that is.
+    NewestPlacer,
+    /// Disables PROTOCOL former-voter: a node knows only the voters in its own Raft log.
+    FormerVoter,
+    /// Disables part of PROTOCOL mirror-position: a primary trusts a secondary that has the right baseline.
+    SecondaryPosition,
+    /// Disables part of PROTOCOL mirror-position: a primary starts with whatever its copy has.
+    PrimaryPosition,
+    /// Disables part of PROTOCOL mirror-position: a node asks for a new epoch without asking the secondary.
+    Witness,
+    /// Disables PROTOCOL mirror-divergence: a copy with writes that the primary lacks is overwritten.
+    SetAside,
+    /// Disables part of PROTOCOL volume-move: the last pass does not wait until the task has ended.
+    MoveAfterStop,
 }
 
 impl Rule {
+    /// The rules that the main scenario needs. Those about disks, volumes and former voters have their own scenarios in `features`.
     pub(super) const ALL: [Rule; 35] = [
         Rule::Uids,
         Rule::Names,

@@ -18,6 +18,7 @@ use super::{
     features::singletons::ShimLease,
     machine::{Container, Defect, MEMORY_USE, Stage},
     rules::Rule,
+    storage::VOLUME,
     world::{World, now_ms},
 };
 use crate::runtime::{Group, chance, now, random_in};
@@ -87,11 +88,15 @@ impl World {
     }
 
     fn started(&mut self, id: NodeId, run: RunId) {
+        if !self.provide_volumes(id, run, World::started) {
+            return;
+        }
         let calm = self.faults_stopped;
         let wall_ms = self.machines[&id].now().wall_ms;
         let Some(power) = self.power(id) else { return };
+        let has_disk_fault = self.machines[&id].disk_fault.is_some();
         let Some(this) = self.run(id, run).filter(|r| r.stage == Stage::Starting) else { return };
-        if !calm && chance(30) {
+        if has_disk_fault || !calm && chance(30) {
             self.machines.get_mut(&id).unwrap().runs.remove(&run);
             return self.send_run_event(
                 id,
@@ -108,7 +113,9 @@ impl World {
         let job = this.job.clone();
         let volumes = this.volumes.clone();
         let defect = this.defect;
-        if !volumes.is_empty() {
+        if volumes.contains(VOLUME) {
+            self.start_writing(id, run);
+        } else if !volumes.is_empty() {
             if self.checks.mounts(id, &job, run, &self.machines) {
                 self.count_event("volume_reused");
             }
@@ -234,6 +241,7 @@ impl World {
 
     /// Cancels a start. Has no effect if the container has already started.
     pub(super) fn abandon(&mut self, id: NodeId, run: RunId) {
+        self.storage.cancelled.insert(run);
         let was_held = self.gangs.held.remove(&run).is_some();
         if was_held || chance(500) && self.run(id, run).is_some_and(|run| run.stage == Stage::Starting) {
             self.machines.get_mut(&id).unwrap().runs.remove(&run);
@@ -247,6 +255,7 @@ impl World {
 
     pub(super) fn ended(&mut self, id: NodeId, run: RunId, code: Option<i32>, signal: Option<i32>) {
         let at_ms = self.machines[&id].now().wall_ms;
+        let can_record = !self.has_read_only_disk(id);
         let Some(this) = self.run(id, run) else { return };
         if !matches!(this.stage, Stage::Running { .. }) || this.removing {
             return;
@@ -262,6 +271,7 @@ impl World {
             reason: None,
             at_ms,
         };
+        let ended = if can_record { ended } else { ContainerExit::without_record(at_ms) };
         this.stage = Stage::Ended(ended.clone());
         self.send_run_event(id, run, RunEvent::Exited(ended));
     }
@@ -285,7 +295,13 @@ impl World {
             run.removing = true;
         }
         self.schedule(group, millis(1..40), move |w| {
-            w.machines.get_mut(&id).unwrap().runs.remove(&run);
+            let at_ms = w.machines[&id].now().wall_ms;
+            if !w.has_read_only_disk(id) {
+                w.machines.get_mut(&id).unwrap().runs.remove(&run);
+            } else if let Some(left) = w.run(id, run).filter(|run| run.is_alive()) {
+                // The processes end, but the bundle stays.
+                left.stage = Stage::Ended(ContainerExit::without_record(at_ms));
+            }
             w.send_run_event(id, run, RunEvent::Removed);
         });
     }
@@ -296,7 +312,7 @@ impl World {
         self.send_event(id, Event::Run { run, event: what });
     }
 
-    fn send_event(&mut self, id: NodeId, event: Event) {
+    pub(super) fn send_event(&mut self, id: NodeId, event: Event) {
         let Some(group) = self.agents.get(&id).map(|agent| agent.group) else { return };
         let machine = self.machines.get_mut(&id).unwrap();
         let at = machine.last_event_at.max(now() / 1_000 + random_in(10..5_000));

@@ -9,6 +9,7 @@ use placement::view::NodeStatus;
 
 use super::{
     clients::spawn_request,
+    faults::{clock::true_ms, disk::DiskFault},
     machine::{Machine, NEWER},
     rules::Rule,
     world::{SharedWorld, TraceMode, World},
@@ -69,7 +70,7 @@ impl Simulation {
     }
 
     pub(super) async fn propose_until_acknowledged(&mut self, command: Command) {
-        let entry = Entry::new(None, 0, command);
+        let entry = Entry::new(None, true_ms(), command);
         loop {
             if let Some(raft) = self.cell.leader().and_then(|id| self.cell.raft(id))
                 && propose(&raft, &entry).await.is_some()
@@ -80,13 +81,25 @@ impl Simulation {
         }
     }
 
+    /// Proposes a command through the leader, if there is one.
+    pub(super) async fn propose_once(&mut self, command: Command) {
+        if let Some(raft) = self.cell.leader().and_then(|id| self.cell.raft(id)) {
+            propose(&raft, &Entry::new(None, 0, command)).await;
+        }
+    }
+
+    pub(super) fn any_node(&self) -> NodeId {
+        let ids = self.ids();
+        ids[random_in(0..ids.len() as u64) as usize]
+    }
+
     /// The nodes that have joined.
     fn ids(&self) -> Vec<NodeId> {
         self.world.lock().unwrap().ids()
     }
 
     /// The next node joins, if a majority can commit it.
-    async fn join(&mut self) {
+    pub(super) async fn join(&mut self) {
         let mut late =
             self.cell.ids().into_iter().filter(|id| !self.world.lock().unwrap().machines.contains_key(id));
         let Some(id) = late.next() else { return };
@@ -129,11 +142,12 @@ impl Simulation {
         }
     }
 
-    /// Starts the node if it is off.
+    /// Starts the node if it is off, and its disk allows that.
     pub(super) async fn start(&mut self, id: NodeId) {
-        if self.cell.live().contains(&id) {
+        if self.cell.live().contains(&id) || self.disk_fault(id) == Some(DiskFault::ReadOnly) {
             return;
         }
+        self.resume(id);
         if self.world.lock().unwrap().machines[&id].power.is_none() {
             self.power_on(id);
         }
@@ -149,24 +163,34 @@ impl Simulation {
 
     /// Kills the agent, and with `power` the whole machine.
     pub(super) fn crash(&mut self, id: NodeId, power: bool) {
+        self.resume(id);
         self.cell.crash(id);
         let mut world = self.world.lock().unwrap();
+        if !power && world.agents.contains_key(&id) {
+            world.count_fault("agent crash");
+        }
         world.agent_died(id);
         let machine = world.machines.get_mut(&id).unwrap();
         if power && let Some(group) = machine.power {
             machine.switch_off();
             kill(group);
+            world.storage_loses_power(id);
+            world.count_fault("power cut");
             world.log(|_| format!("n{} its power fails", id.0));
         } else {
             world.close_streams_of(id);
         }
         world.check_machine(id);
+        drop(world);
+        if power {
+            self.end_read_only_disk(id);
+        }
     }
 
     /// Performs one random action, then lets some time pass.
     pub(super) async fn random_action(&mut self) {
         let ids = self.ids();
-        let anyone = ids[random_in(0..ids.len() as u64) as usize];
+        let anyone = self.any_node();
         let leader = self.cell.leader().unwrap_or(anyone);
         match random_in(0..100) {
             0..7 => self.crash(anyone, false),
@@ -214,8 +238,9 @@ impl Simulation {
         }
         self.cell.check();
         // If the Raft core stops, the real agent restarts only the core. Here the whole agent restarts.
+        // While the disk rejects writes, the agent continues without its Raft core.
         for id in self.cell.stopped() {
-            if self.ids().contains(&id) {
+            if self.ids().contains(&id) && self.disk_fault(id).is_none() {
                 self.crash(id, false);
                 self.start(id).await;
             }
@@ -225,10 +250,13 @@ impl Simulation {
     pub(super) fn partition(&mut self, one: &BTreeSet<NodeId>, both_ways: bool) {
         let what = if both_ways { "are cut off" } else { "are not heard any more" };
         self.world.lock().unwrap().log(|_| format!("{one:?} {what}"));
+        self.world.lock().unwrap().count_fault("partition");
         self.cell.partition(one, both_ways);
     }
 
     pub(super) fn cut_between(&mut self, one: NodeId, other: NodeId) {
+        self.world.lock().unwrap().log(|_| format!("n{} and n{} are cut apart", one.0, other.0));
+        self.world.lock().unwrap().count_fault("partition");
         self.cell.net.cut(one, other);
         self.cell.net.cut(other, one);
     }
@@ -259,6 +287,9 @@ impl Simulation {
 
     pub(super) fn set_loss(&mut self, per_mille: u64) {
         self.world.lock().unwrap().log(|_| format!("{per_mille} of 1000 messages are lost"));
+        if per_mille > 0 {
+            self.world.lock().unwrap().count_fault("message loss");
+        }
         self.cell.net.set_loss(per_mille);
     }
 
@@ -298,7 +329,8 @@ impl Simulation {
     /// The side must have no one-way cuts to other nodes, because such a node would keep calling elections,
     /// or remain leader without getting responses.
     pub(super) fn majority_side(&self) -> Option<BTreeSet<NodeId>> {
-        let live = self.cell.live();
+        let mut live = self.cell.live();
+        live.retain(|id| self.disk_fault(*id).is_none());
         let net = &self.cell.net;
         let sides = live.iter().map(|one| -> BTreeSet<NodeId> {
             live.iter().filter(|other| !net.is_cut(*one, **other)).copied().collect()

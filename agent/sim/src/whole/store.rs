@@ -39,6 +39,16 @@ impl Store {
         }
     }
 
+    /// A copy of what is durable.
+    pub(super) fn snapshot(&self) -> Store {
+        Store {
+            records: self.records.clone(),
+            promise: self.promise,
+            bad: self.bad.clone(),
+            ..Store::default()
+        }
+    }
+
     /// Simulates an agent crash. Only a random prefix of the pending writes reaches the disk.
     pub(super) fn crash(&mut self) {
         let landed = random_in(0..self.waiting.len() as u64 + 1) as usize;
@@ -74,8 +84,12 @@ impl World {
 
     fn flush(&mut self, id: NodeId) -> Option<(Ticket, Result<(), String>)> {
         let full = !self.faults_stopped && chance(5);
-        let store = &mut self.machines.get_mut(&id)?.store;
+        let machine = self.machines.get_mut(&id)?;
+        let store = &mut machine.store;
         let (ticket, changes) = store.waiting.pop_front()?;
+        if let Some(fault) = machine.disk_fault {
+            return Some((ticket, Err(format!("the disk is {fault:?}"))));
+        }
         if full {
             return Some((ticket, Err("no space left".into())));
         }

@@ -22,7 +22,10 @@ impl World {
         let leaving = |node| ledger.roster.get(&node).is_some_and(|member| member.leaving);
         let silent = |node| placer.responses.unresponsive(node, now_ms());
         let rack = |node: NodeId| format!("r{}", node.0 % 3);
-        let candidates = placer.liveness.voter_candidates(rack, drained, leaving, silent);
+        let mut candidates = placer.liveness.voter_candidates(rack, drained, leaving, silent);
+        for (id, node) in placer.core.view().into_iter().flat_map(|(_, view)| view.nodes.iter()) {
+            candidates.entry(*id).and_modify(|candidate| candidate.alive &= !node.has_failed_disk());
+        }
         let levels = placer.core.view().map(|(_, view)| view.nodes.iter()).into_iter().flatten();
         let levels = levels.filter_map(|(id, node)| Some((*id, node.info.as_ref()?.ledger_level))).collect();
         let change = next_voter_change(&ledger, &current, candidates, &levels, now_ms());

@@ -15,6 +15,7 @@ use super::{
     history::History,
     machine::Machine,
     rules::Rule,
+    storage::Storage,
     stream::Streams,
 };
 use crate::{
@@ -37,6 +38,7 @@ pub(super) struct World {
     pub(super) checks: Checks,
     pub(super) gangs: super::features::gangs::Gangs,
     pub(super) history: History,
+    pub(super) storage: Storage,
     /// Checks the commands sent during a freeze. `None` disables the check.
     pub(super) freeze: Option<super::features::freeze::FreezeCheck>,
     pub(super) singletons: super::features::singletons::Singletons,
@@ -87,6 +89,7 @@ impl World {
                 checks: Checks::default(),
                 gangs: Default::default(),
                 history: History::default(),
+                storage: Storage::default(),
                 freeze: None,
                 singletons: Default::default(),
                 disabled_rule: without,
@@ -144,6 +147,11 @@ impl World {
                 self.trace.text.push('\n');
             }
         }
+    }
+
+    /// The virtual time since the run began.
+    pub(super) fn elapsed_ms(&self) -> u64 {
+        now_ms() - self.trace.begun_ms
     }
 
     pub(super) fn take_trace(&mut self) -> String {

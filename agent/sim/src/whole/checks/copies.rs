@@ -1,6 +1,7 @@
 //! No index runs twice, neither on one node nor on two. The exceptions are a node that the placer considered
 //! lost: its copy may run beside the replacement; and a successor, which starts beside its copy
-//! (PROTOCOL successor-trial).
+//! (PROTOCOL successor-trial). A strict singleton on a paused machine cannot end with its lease, so it is left to the
+//! check in `features::singletons`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +22,8 @@ pub(in super::super) struct Copies {
     /// The newest generation when a node was last considered lost. Its copies up to this generation may run
     /// beside their replacements.
     lost_since: BTreeMap<NodeId, Generation>,
+    /// The strict singletons that have been paused.
+    paused: BTreeSet<RunId>,
 }
 
 impl Copies {
@@ -46,8 +49,14 @@ impl Copies {
         new.iter().try_for_each(|name| self.check_single(name))
     }
 
+    pub(in super::super) fn machine_pauses(&mut self, machine: &Machine) {
+        self.paused
+            .extend(machine.living().filter(|(_, container)| container.lease.is_some()).map(|(run, _)| run));
+    }
+
     fn check_single(&self, name: &IndexName) -> CheckResult {
-        let excused = |id: &NodeId, run: &RunId| self.may_run_beside(*id, run.generation);
+        let excused =
+            |id: &NodeId, run: &RunId| self.may_run_beside(*id, run.generation) || self.paused.contains(run);
         let runs = self.on.iter().filter_map(|(id, here)| here.get(name).map(|run| (id, run)));
         let counted: Vec<_> = runs.filter(|(id, run)| !excused(id, run)).collect();
         match counted.len() {
@@ -59,6 +68,11 @@ impl Copies {
     /// Whether the node was considered lost after this generation was offered.
     pub(super) fn may_run_beside(&self, id: NodeId, generation: Generation) -> bool {
         self.lost_since.get(&id).is_some_and(|until| generation <= *until)
+    }
+
+    /// Lets the node's copies up to `newest` run beside their replacements, as if the node had been lost.
+    pub(super) fn excuse(&mut self, id: NodeId, newest: Generation) {
+        self.lost_since.insert(id, newest);
     }
 
     /// Records the nodes that the placer `by` considers lost. Returns whether any of them is newly lost.

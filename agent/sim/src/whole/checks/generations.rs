@@ -43,6 +43,10 @@ impl Generations {
         }
     }
 
+    pub(super) fn forget(&mut self, id: NodeId) {
+        self.accepted.retain(|(node, _), _| *node != id);
+    }
+
     pub(super) fn written(&mut self, id: NodeId, changes: &[StoreChange]) -> CheckResult {
         for change in changes {
             let StoreChange::PutTask(record) = change else { continue };

@@ -18,6 +18,10 @@ impl Promises {
         self.last_hello.insert(id, activation);
     }
 
+    pub(super) fn forget(&mut self, id: NodeId) {
+        self.answered.remove(&id);
+    }
+
     /// The node opens a session for the last hello.
     pub(super) fn opens(&mut self, id: NodeId) -> CheckResult {
         let placer = self.last_hello[&id];

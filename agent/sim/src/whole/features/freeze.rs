@@ -55,7 +55,8 @@ impl FreezeCheck {
                 _ => continue,
             };
             self.frozen_orders += 1;
-            let is_drained = view.nodes.values().any(|node| node.draining && node.tasks.contains_key(&key));
+            let is_drained =
+                view.nodes.values().any(|node| node.is_being_emptied() && node.tasks.contains_key(&key));
             let (job, record) = ledger.job_by_uid(key.uid).unwrap();
             if !is_move && !is_drained && !self.was_changed(job, record) {
                 return Err(format!("nobody has asked for {:?}", message.command));

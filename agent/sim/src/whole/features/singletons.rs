@@ -127,8 +127,9 @@ impl World {
     }
 
     fn running_singletons(&self, job: &JobKey, index: u32) -> Vec<(NodeId, RunId)> {
-        let all =
-            self.machines.iter().flat_map(|(id, machine)| machine.runs.iter().map(move |run| (*id, run)));
+        // A paused machine runs nothing, and its shim enforces the lease as soon as it continues.
+        let unpaused = self.machines.iter().filter(|(id, _)| !self.net.is_paused(**id));
+        let all = unpaused.flat_map(|(id, machine)| machine.runs.iter().map(move |run| (*id, run)));
         let running = all.filter(|(_, (run, container))| {
             let is_index = container.job == *job && run.key.index == index;
             is_index && container.lease.is_some() && matches!(container.stage, Stage::Running { .. })

@@ -7,10 +7,12 @@ use ledger::{Command, Entry, JobRecord, Ledger, UpdateState, UpdateStep};
 use model::{
     ids::{NodeId, TaskKey},
     job::Kind,
+    mirror::CopyState,
     obstacle::Infeasible,
     task::{Report, State},
+    volume::VolumeKey,
 };
-use placement::{intent::Verdict, view::NodeView};
+use placement::{intent::Verdict, mirrors::live_copy, view::NodeView};
 use serde_json::{Value, json};
 use wire::{AgentReport, PlacerCommand, ToAgent};
 
@@ -54,17 +56,24 @@ impl World {
                 || seen.offers.get(&key).is_some_and(|offer| offer.generation > generation)
         };
         let superseded = view.nodes.iter().any(superseded);
-        if elsewhere || superseded || intent.verdict(key) != Verdict::Wanted {
+        let mirror =
+            intent.mirrors.get(&VolumeKey { job: report.job.clone(), index: key.index }).map(|it| &it.mirror);
+        let follows_mirror = mirror.is_some_and(|mirror| {
+            let has_failed =
+                live_copy(view, node, mirror.id).is_some_and(|copy| copy.state == CopyState::Failed);
+            has_failed || mirror.handing_over || mirror.pair.primary != node
+        });
+        if elsewhere || superseded || follows_mirror || intent.verdict(key) != Verdict::Wanted {
             return;
         }
         // Use the placer's view, because the copy may have only just settled.
         let settled = |seen: &NodeView| {
             let copy = seen.tasks.get(&key).filter(|copy| copy.state == State::Running);
-            !seen.draining
+            !seen.is_being_emptied()
                 && copy.is_some_and(|copy| copy.settling_ms.is_none() && copy.healthy != Some(false))
         };
         let version = intent.by_uid(key.uid).map(|job| job.version(key.index));
-        let drained = view.nodes.get(&node).is_some_and(|seen| seen.draining);
+        let drained = view.nodes.get(&node).is_some_and(|seen| seen.is_being_emptied());
         if version == Some(report.version) && !drained {
             let text =
                 format!("{key} ({generation}) stops on n{} and has the version that it should have", node.0);
@@ -89,7 +98,7 @@ impl World {
             let version = intent.by_uid(key.uid).map(|job| job.version(key.index));
             view.nodes.values().any(|seen| {
                 let settling = seen.tasks.get(&key).filter(|copy| copy.ready && copy.settling_ms.is_some());
-                settling.is_some_and(|copy| seen.draining || Some(copy.version) != version)
+                settling.is_some_and(|copy| seen.is_being_emptied() || Some(copy.version) != version)
             })
         };
         let counted: Vec<TaskKey> = (0..job.count)
