@@ -3,12 +3,14 @@
 mod bad_input;
 mod connection;
 mod database;
+mod failed_disk;
 mod failover;
 mod lifecycle;
 mod notes;
 mod operations;
 mod power_cuts;
 mod random_faults;
+mod reverts;
 mod writers;
 
 use std::{ops::Deref, thread::panicking};

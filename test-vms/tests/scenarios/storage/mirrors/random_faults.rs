@@ -1,4 +1,4 @@
-//! Random crashes, partitions and kills, with mirrors that lose their unflushed writes.
+//! Random crashes, partitions, kills, pauses, wrong clocks and faults of disks, with mirrors that lose their unflushed writes.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -6,6 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use test_vms::{random::Random, threads::in_parallel};
 
 use super::{MirrorCell, NODES, Roles, database::Database};
@@ -15,6 +19,8 @@ use crate::scenarios::long::{rounds, setting};
 const SHORT_FAULT_MS: u64 = 3000;
 /// A full resync would hide earlier differences, so the copies are also compared between faults.
 const ROUNDS_PER_VERIFY: usize = 4;
+/// A revert takes at least this many acknowledged rows from its copy.
+const COMMITS_AFTER_SNAPSHOT: usize = 10;
 /// With fewer rounds, chance may select no failover or no resync.
 const REPRESENTATIVE_ROUNDS: usize = 50;
 /// At this rate, a resync of [`BALLAST`] takes a few seconds.
@@ -31,6 +37,22 @@ enum Action {
     KillMirror,
     KillAgent,
     KillMesh,
+    Pause,
+    /// Makes the clock wrong by this many seconds.
+    ShiftClock(i64),
+    /// Takes a snapshot, lets the clients commit, and goes back to the snapshot.
+    Revert,
+    FailDisk,
+    FillDisk,
+    /// Overwrites the state of the copy, and kills its process.
+    CorruptState,
+}
+
+impl Action {
+    /// Whether the fault takes one copy away for good, so that the other must be in sync and survive.
+    fn destroys_copy(self) -> bool {
+        matches!(self, Action::Revert | Action::CorruptState)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,16 +74,38 @@ struct Fault {
 
 impl Fault {
     fn choose(random: &mut Random) -> Self {
-        use Action::{Crash, CutOneWay, Isolate, KillAgent, KillMesh, KillMirror};
+        use Action::*;
         use Target::{Both, Placer, Primary, Secondary};
+        let shift = ShiftClock(*random.pick(&[-400, -2, 2, 400]) * 86_400);
         let action = *random.pick(&[
-            Crash, Crash, Crash, Isolate, Isolate, CutOneWay, KillMirror, KillMirror, KillAgent, KillMesh,
+            Crash,
+            Crash,
+            Crash,
+            Isolate,
+            Isolate,
+            CutOneWay,
+            KillMirror,
+            KillMirror,
+            KillAgent,
+            KillMesh,
+            Pause,
+            shift,
+            shift,
+            Revert,
+            Revert,
+            Revert,
+            FailDisk,
+            FailDisk,
+            FillDisk,
+            CorruptState,
         ]);
         let target = match action {
             KillMirror | KillMesh | CutOneWay => *random.pick(&[Primary, Secondary, Both]),
+            CorruptState | FailDisk => *random.pick(&[Primary, Secondary]),
+            Revert | FillDisk => *random.pick(&[Primary, Secondary, Placer]),
             _ => *random.pick(&[Primary, Primary, Primary, Secondary, Both, Placer]),
         };
-        let during_resync = random.below(6) == 0;
+        let during_resync = random.below(6) == 0 && !action.destroys_copy();
         // In the first two cases, the database may be unable to resume before the fault ends.
         let is_short = during_resync || target == Both || random.below(4) == 0;
         let length = is_short.then(|| Duration::from_millis(random.below(SHORT_FAULT_MS)));
@@ -77,14 +121,22 @@ impl Fault {
             Target::Both => vec![roles.secondary.clone(), roles.primary.clone()],
             Target::Placer => vec![cell.placer(&roles.third)],
         };
-        if self.length.is_none() {
+        if self.length.is_none() || self.action.destroys_copy() {
             // On a busy machine, the secondary may have fallen out of sync since the last round.
             cell.wait_state(&roles.third, "in_sync");
         }
         nodes.iter().for_each(|node| self.begin(database, roles, node));
         let begun = Instant::now();
         let loses_primary = nodes.contains(&roles.primary)
-            && matches!(self.action, Action::Crash | Action::Isolate | Action::KillAgent);
+            && matches!(
+                self.action,
+                Action::Crash
+                    | Action::Isolate
+                    | Action::KillAgent
+                    | Action::Pause
+                    | Action::Revert
+                    | Action::FailDisk
+            );
         if let Some(length) = self.length {
             sleep(length);
         } else {
@@ -93,10 +145,17 @@ impl Fault {
         }
         for node in &nodes {
             match self.action {
-                Action::Crash => cell.boot(node, None).unwrap(),
+                Action::Crash | Action::Revert => cell.boot(node, None).unwrap(),
+                Action::FailDisk => {
+                    database.crash(node);
+                    cell.boot(node, None).unwrap();
+                }
+                Action::FillDisk => drop(cell.run_script(node, &format!("rm {}", ballast(cell, node)))),
+                Action::Pause => signal_all(cell, node, Signal::SIGCONT),
+                Action::ShiftClock(_) => cell.set_clock(node, 0).unwrap(),
                 Action::Isolate | Action::CutOneWay => cell.heal().unwrap(),
                 Action::KillAgent => cell.start_agent(node).unwrap(),
-                Action::KillMirror | Action::KillMesh => {}
+                Action::KillMirror | Action::KillMesh | Action::CorruptState => {}
             }
         }
     }
@@ -111,7 +170,40 @@ impl Fault {
             Action::KillMirror => cell.kill(node, cell.mirror_pid(node)),
             Action::KillAgent => cell.kill_agent(node).unwrap(),
             Action::KillMesh => cell.kill(node, cell.mesh_worker_pid(node)),
+            Action::Pause => signal_all(cell, node, Signal::SIGSTOP),
+            Action::ShiftClock(seconds) => cell.set_clock(node, seconds).unwrap(),
+            Action::Revert => {
+                cell.snapshot(node).unwrap();
+                cell.wait_state(&roles.third, "in_sync");
+                (0..COMMITS_AFTER_SNAPSHOT).for_each(|_| drop(database.wait_commit(&NODES, Instant::now())));
+                database.crash(node);
+                cell.revert(node).unwrap();
+            }
+            Action::FailDisk => cell.fail_disk(node).unwrap(),
+            Action::FillDisk => {
+                // `fallocate` fails, but keeps all the space that it has got.
+                cell.run_script(node, &format!("fallocate -l 1T {} || true", ballast(cell, node)));
+            }
+            Action::CorruptState => {
+                cell.run_script(
+                    node,
+                    &format!("head -c 512 /dev/urandom > $(echo {}/state)", cell.copies(node)),
+                );
+                cell.kill(node, cell.mirror_pid(node));
+            }
         }
+    }
+}
+
+/// The file that fills a host's disk.
+fn ballast(cell: &MirrorCell, node: &str) -> String {
+    format!("{}/data/ballast", cell.dir(node).display())
+}
+
+fn signal_all(cell: &MirrorCell, node: &str, signal: Signal) {
+    for pid in cell.processes(node).unwrap() {
+        // The process may have ended.
+        let _ = kill(Pid::from_raw(pid), signal);
     }
 }
 
