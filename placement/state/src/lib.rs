@@ -727,7 +727,7 @@ impl Command {
     }
 }
 
-/// Returns the highest level that a key in one of these jobs needs.
+/// Returns the highest level that a key or an alert rule of this job needs.
 fn level_of_job(document: &Value) -> u32 {
     JOB.level_of(document).max(level_of_rules(document))
 }

@@ -76,7 +76,10 @@ impl ActiveRule {
 
 /// The lowest level at which a ledger accepts the rules in a job's document. covey 2.0.0 knows fewer problems.
 pub(crate) fn level_of_rules(document: &Value) -> u32 {
-    let is_new = |rule: &Rule| matches!(&rule.condition, Condition::Problem(kinds) if kinds.iter().any(|kind| kind == "volume_diverged"));
+    let is_new = |rule: &Rule| match &rule.condition {
+        Condition::Problem(kinds) => kinds.iter().any(|kind| kind == "volume_diverged"),
+        _ => false,
+    };
     if rules_in(document).iter().any(is_new) { LEVEL_2_1 } else { level::first() }
 }
 
