@@ -221,6 +221,7 @@ fn a_primary_whose_disk_has_turned_read_only_finishes_a_resync() {
     world.write(0, 40, 1);
     world.medium(0).rejects_marks = true;
     run_until(&mut world, |world| world.now_ms > start_ms + 5_000);
-    assert!(world.copies_are_equal() && world.medium(1).stored.consistent);
+    assert_eq!(world.medium(1).durable, world.medium(0).cached);
+    assert!(world.medium(1).stored.consistent);
     assert_eq!(world.medium(1).progress.unwrap().reached.writes, 2);
 }
