@@ -16,7 +16,7 @@ use model::{
 use super::{
     Access, access,
     failover::{can_confirm, reason_to_delay},
-    fit::{Claim, Needs},
+    fit::{Claim, Needs, unmet},
     handover, has_state, is_frozen, live_node, required_position,
     secondary::{Choice, REBUILD_AFTER_MS, patience_ms},
     standby,
@@ -213,7 +213,9 @@ impl Round<'_> {
         let mirror = &needs.mirrored.mirror;
         let present = mirror.pair.secondary.filter(|_| self.intent.freeze.is_none())?;
         needs.obstacle_to_start(present, &Claim::default())?;
-        if self.waited_ms(mirror.id, Wait::Room(present)) < REBUILD_AFTER_MS {
+        // Room may become free, but a node that the job's rules exclude stays excluded.
+        let is_excluded = unmet(needs.mirrored, self.intent, self.view.nodes.get(&present)?).is_some();
+        if !is_excluded && self.waited_ms(mirror.id, Wait::Room(present)) < REBUILD_AFTER_MS {
             return None;
         }
         self.replace_secondary(needs, true)

@@ -54,6 +54,14 @@ fn secondaries_spread_and_respect_max_per() {
 }
 
 #[test]
+fn a_secondary_on_a_node_that_the_job_excludes_is_replaced_at_once() {
+    let mut cell = Cell::in_sync(json!({"require": ["disk!=hdd"]}));
+    assert_eq!(cell.review(), "");
+    cell.world.label(2, "disk", "hdd");
+    assert_eq!(cell.review(), "secondary n3");
+}
+
+#[test]
 fn an_absent_secondary_is_rebuilt_after_ten_minutes_and_discarded_later() {
     let mut cell = Cell::in_sync(json!({}));
     cell.world.node(2).status = NodeStatus::Gone;
