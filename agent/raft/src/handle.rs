@@ -277,9 +277,9 @@ impl LedgerHandle {
     }
 
     /// Lets this node take part with an empty ledger. To be called when a leader is about to make it a learner; see
-    /// [`super::handle_rpc`]. A node whose disk has failed stays out, because it could not keep its votes.
+    /// [`super::handle_rpc`].
     pub fn admit(&self) {
-        self.admitted.store(!self.has_given_up_disk(), Ordering::Release);
+        self.admitted.store(true, Ordering::Release);
     }
 
     /// Returns the updates for a copy that has all entries up to `after`.
@@ -316,6 +316,11 @@ impl LedgerHandle {
     /// Handles a call that another voter sent by its [`SendRpc`]. The caller must have authenticated the
     /// sender.
     pub async fn handle_rpc(&self, call: &[u8]) -> Result<Vec<u8>, RaftCallError> {
+        if self.has_given_up_disk() {
+            // The node could not keep a vote. It must not answer with the empty ledger that it has in memory either: the
+            // leader would take the one on the disk for lost, and a cell of three would shrink to one voter.
+            return Err(RaftCallError::Closed);
+        }
         if let Some(stall) = self.file.stall() {
             // Reject the RPC, because a stalled core would queue them without bound.
             return Err(RaftCallError::Core { why: stall.to_string() });
