@@ -90,7 +90,7 @@ fn the_wire_is_as_it_was() {
             last: Some(job()),
             receivers: Some("YWdl".into()),
         },
-        BackupResponse::Holders(vec![Holder { generation, node: NodeId(7) }]),
+        BackupResponse::Holders(vec![Holder { generation, node: NodeId(7), has_failed_disk: false }]),
         BackupResponse::Working,
         BackupResponse::Copied { backup: Default::default(), warning: None },
         BackupResponse::InUse(true),

@@ -103,6 +103,8 @@ pub struct Holder {
     /// The generation of the newest copy that used the volumes.
     pub generation: Generation,
     pub node: NodeId,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed_disk: bool,
 }
 
 /// A scheduled backup or snapshot that has failed or is late.

@@ -70,9 +70,8 @@ impl UnavailableVolume {
             )),
             Unavailability::WentBack => Some(way(
                 "covey volume ls".into(),
-                format!(
-                    "bring back an in-sync copy, or the newest disk of {node}: the task then has all its data"
-                ),
+                "see which node has the other copy, and start it: if that copy is in sync, no data is lost"
+                    .into(),
             )),
             Unavailability::NodeGone => Some(way(
                 format!("covey report events --about {node}"),
@@ -83,9 +82,10 @@ impl UnavailableVolume {
                 format!("check that the disk with the volumes of {node} is mounted: the task then continues"),
             )),
             Unavailability::DiskFailed => Some(way(
-                format!("covey report events --about {node}"),
+                format!("covey task cp {key}:PATH ."),
                 format!(
-                    "repair the file system of {node}, and reboot it: the task then continues with its data"
+                    "save files while the task runs; then repair the file system of {node} and reboot it, \
+                     and the task continues with its data"
                 ),
             )),
             Unavailability::NodeRemoved | Unavailability::NotRestored => None,
@@ -109,8 +109,15 @@ impl UnavailableVolume {
             )),
             _ => None,
         };
+        // A task keeps running on a failed disk, and its volumes cannot change under it.
+        let while_stopped = |command: String| match self.cause {
+            Unavailability::DiskFailed => {
+                format!("covey stop {key} --wait && {command} && covey restart {key}")
+            }
+            _ => command,
+        };
         let restore = way(
-            format!("covey volume restore {key}"),
+            while_stopped(format!("covey volume restore {key}")),
             match self.cause {
                 // In a new cell, all members of a cluster are restored together.
                 Unavailability::NotRestored => {
@@ -124,7 +131,7 @@ impl UnavailableVolume {
             },
         );
         let start_empty = way(
-            format!("covey volume start-empty {key}"),
+            while_stopped(format!("covey volume start-empty {key}")),
             match self.cause {
                 Unavailability::NodeGone | Unavailability::DiskFailed => {
                     format!("start the task without its data, which {node} keeps under another name")
@@ -162,7 +169,7 @@ impl fmt::Display for UnavailableVolume {
                 write!(f, " cannot fail over, because the task also depends on unmirrored data on {node}")
             }
             Unavailability::WentBack => {
-                write!(f, " has gone back in time on {node}, and no other copy can take over")
+                write!(f, " was reverted to an older state on {node}, and no other copy can take over")
             }
             Unavailability::DiskFailed => write!(f, " is on {node}, whose disk has failed"),
             Unavailability::Missing => write!(f, " is missing on {node}"),

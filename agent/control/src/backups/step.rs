@@ -129,7 +129,9 @@ pub(super) async fn is_in_use(
     let volumes = backups.volumes.clone();
     let bundles = backups.containers.bundles.clone();
     let job = job.clone();
-    let is_mounted = move || Ok(volumes.are_mounted(&job, index, None, &bundles));
+    // The bundles of ended runs stay on a disk that has failed.
+    let keeps_bundles = backups.cell.ledger.has_given_up_disk();
+    let is_mounted = move || Ok(!keeps_bundles && volumes.are_mounted(&job, index, None, &bundles));
     Ok(user.ok_or_else(|| failed("the agent is shutting down"))?.is_some() || blocking(is_mounted).await?)
 }
 

@@ -214,15 +214,17 @@ pub async fn restore(
     replace: bool,
 ) -> Result<VolumesCopied, Refusal> {
     let on = on.map(|name| find_node(&backups.cell.state(), &name)).transpose()?;
-    let holders = holders(backups, volume_key).await?.into_iter().map(|holder| holder.node);
-    let alive: Vec<NodeId> = holders.filter(|node| backups.cell.peers.is_alive(*node)).collect();
-    for node in &alive {
-        wait_unused(backups, volume_key, *node).await?;
+    let mut alive = holders(backups, volume_key).await?;
+    alive.retain(|holder| backups.cell.peers.is_alive(holder.node));
+    for holder in &alive {
+        wait_unused(backups, volume_key, holder.node).await?;
     }
-    if let (Some(node), false) = (alive.last(), replace) {
-        return Err(step::already_exists(volume_key, &backups.cell.name(*node)));
+    // Like those of a node that is gone, the volumes on a failed disk are set aside when it works again.
+    let present = alive.iter().rfind(|holder| !holder.has_failed_disk).map(|holder| holder.node);
+    if let (Some(node), false) = (present, replace) {
+        return Err(step::already_exists(volume_key, &backups.cell.name(node)));
     }
     let backup = owned::choose(backups, by, volume_key, backup).await?;
-    let node = on.or(alive.last().copied()).unwrap_or(backups.cell.me());
+    let node = on.or(present).unwrap_or(backups.cell.me());
     restore_on_node(backups, by, volume_key, node, backup, replace).await
 }

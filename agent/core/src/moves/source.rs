@@ -3,13 +3,16 @@
 use std::{sync::Arc, time::SystemTime};
 
 use api::calls;
-use ledger::Ledger;
+use ledger::{Ledger, VolumeCopy};
 use model::{
     error::Refusal,
     ids::{Generation, NodeId, Principal},
     volume::VolumeKey,
 };
-use placement::{view::NodeStatus, volume_affinity::KnownVolumes};
+use placement::{
+    view::{NodeStatus, NodeView},
+    volume_affinity::KnownVolumes,
+};
 use wire::backups::{Holder, Step};
 
 use super::Switch;
@@ -88,8 +91,12 @@ pub fn holders(core: &PlacerCore, key: &VolumeKey) -> Option<Vec<Holder>> {
     // Only the ledger stores the generation of a mirror.
     let current = known.current().filter(|_| is_mirrored);
     let copies = copies.map(|copy| current.as_ref().filter(|it| it.node == copy.node).unwrap_or(copy));
-    let mut holders: Vec<Holder> =
-        copies.map(|copy| Holder { generation: copy.generation, node: copy.node }).collect();
+    let holder = |copy: &VolumeCopy| Holder {
+        generation: copy.generation,
+        node: copy.node,
+        has_failed_disk: view.nodes.get(&copy.node).is_some_and(NodeView::has_failed_disk),
+    };
+    let mut holders: Vec<Holder> = copies.map(holder).collect();
     holders.sort();
     Some(holders)
 }

@@ -58,8 +58,7 @@ async fn check_needs_other_volumes(cx: &Context<'_>, key: &VolumeKey) -> Result<
     if waits.await == Some(true) {
         return Ok(());
     }
-    let message =
-        format_args!("{user} is not waiting for its volumes: they are available on {}", record.node_name);
+    let message = format_args!("{user} is not waiting for its volumes: they are on {}", record.node_name);
     let hint = format!("to give it empty volumes anyway, stop it first: covey stop {user}");
     Err(Refusal::conflict(message, &hint))
 }

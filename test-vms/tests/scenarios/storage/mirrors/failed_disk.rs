@@ -53,6 +53,8 @@ fn a_node_whose_disk_fails_gives_up_its_work() {
     wait_reported(&cell, failed, failed);
     assert_eq!(cell.command(failed, "exec plain -- /busybox echo inside"), "inside\n");
     assert_eq!(cell.command(&roles.third, "logs plain"), "ready\n");
+    let events = cell.command(&roles.third, "report events");
+    assert!(!events.contains("no longer votes"), "a node has lost its vote: {events}");
 
     cell.crash(failed).unwrap();
     cell.boot(failed, None).unwrap();
@@ -75,4 +77,32 @@ fn an_idle_secondary_on_a_failed_disk_is_rebuilt_elsewhere() {
         mirror["state"] == "in_sync" && mirror["secondary"] == roles.third
     });
     assert_eq!(cell.notes_on(&roles.primary), "first");
+}
+
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn the_advice_of_why_restores_a_backup_while_the_failed_node_is_up() {
+    let cell = MirrorCell::new("failed-restore");
+    let store = cell.file("store", "");
+    std::fs::remove_file(&store).and_then(|()| std::fs::create_dir(&store)).unwrap();
+    let password = cell.file("password", "a long password");
+    cell.command("h1", &format!("volume store set {store} --password-file {password}"));
+    start_plain(&cell, "h3");
+    cell.run_script("h1", "covey exec plain -- /busybox sh -c 'echo saved > /data/note'");
+    cell.command("h1", "volume backup plain/0");
+
+    cell.fail_disk("h3").unwrap();
+    wait_reported(&cell, "h1", "h3");
+    let why = cell.run_script("h1", "covey why plain || true");
+    cell.run_script("h1", why.lines().find(|line| line.contains("volume restore")).expect(&why));
+    cell.wait_running("h1", "plain", 1, &cell.others(&["h3"]));
+    assert_eq!(cell.command("h1", "exec plain -- /busybox cat /data/note"), "saved\n");
+
+    cell.crash("h3").unwrap();
+    cell.boot("h3", None).unwrap();
+    cell.wait("the volume on the repaired disk is set aside", || {
+        let volumes = cell.command("h1", "volume ls");
+        if volumes.contains("old data of plain/0") { Ok(()) } else { Err(volumes) }
+    });
 }
