@@ -156,7 +156,7 @@ fn copy_defect(mirror: &Mirror, view: &View, id: NodeId, role: &str) -> Option<S
         _ => return Some(format!("the {role}'s node {name} has no connection to the placer")),
     }
     if went_back(mirror, view, id) {
-        return Some(format!("the {role} on {name} has gone back in time, and lacks acknowledged writes"));
+        return Some(format!("the {role} on {name} was reverted, and lacks acknowledged writes"));
     }
     let copy = live_copy(view, id, mirror.id);
     if let Some(copy) = copy.filter(|copy| copy.state == CopyState::Failed) {

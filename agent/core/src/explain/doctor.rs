@@ -153,7 +153,9 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     facts.examined.values().for_each(|node| node::node_findings(facts, node, &mut found));
     found.extend(facts.examined.values().flat_map(name_findings));
     found.extend(node::versions(facts.examined.values().map(|node| (&*node.name, &*node.version))));
-    found.extend(facts.examined.values().flat_map(|node| mesh::mesh_findings(facts, node)));
+    // The mesh cannot store its peers on a failed disk, which has a finding of its own.
+    let with_working_disk = facts.examined.values().filter(|node| !node.disk_failed);
+    found.extend(with_working_disk.flat_map(|node| mesh::mesh_findings(facts, node)));
     found.extend(network::paths::relayed_pairs(facts));
     node::warnings(facts, &mut found);
     found.extend(facts.examined.values().flat_map(tenants::reached_limits));

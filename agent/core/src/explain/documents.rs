@@ -94,7 +94,7 @@ pub fn node(row: &NodeRow, seen: &Seen) -> Node {
     let state = node_state(row.status, seen.alive.contains(&row.id) && !row.suspect, seen.stale);
     let admin = match seen.ledger.roster.get(&row.id).is_some_and(|member| member.draining) {
         false if row.info.as_ref().is_some_and(|info| info.shutting_down) => AdminState::Shutdown,
-        false if row.info.as_ref().is_some_and(|info| info.disk_failed) => AdminState::DiskFailed,
+        _ if row.info.as_ref().is_some_and(|info| info.disk_failed) => AdminState::DiskFailed,
         false => AdminState::Active,
         true if row.is_empty => AdminState::Drained,
         true => AdminState::Draining,

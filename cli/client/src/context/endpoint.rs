@@ -16,6 +16,8 @@ use tokio::{net::lookup_host, sync::watch, time::timeout};
 
 use crate::context::{Login, MAX_NODES};
 
+const CLOCK_CONFLICT: &str =
+    "a certificate has expired or is not valid yet, so check the clocks of this machine and of the nodes";
 /// The timeout for resolving a node's host name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -223,7 +225,12 @@ impl RemoteCell {
                 Ok(answer) => return Ok(answer),
                 Err(error) => {
                     *other_authority |= matches!(&error, ClientError::Reach(JoinError::Connect(why)) if why.is_other_authority());
-                    why = error.to_string();
+                    why = match &error {
+                        ClientError::Reach(JoinError::Connect(why)) if why.is_clock_conflict() => {
+                            CLOCK_CONFLICT.to_owned()
+                        }
+                        _ => error.to_string(),
+                    };
                 }
             }
         }

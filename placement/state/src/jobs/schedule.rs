@@ -64,7 +64,7 @@ pub enum SkipCause {
     #[display("missed: the cell was frozen")]
     Frozen,
     /// The time was too long ago when a run became possible.
-    #[display("missed: the cell had no placer, or an earlier run had not ended")]
+    #[display("missed: the cell had no placer, its clocks jumped, or an earlier run had not ended")]
     Missed,
     /// The earlier run with this name was still open.
     #[display("{} had not ended", run)]

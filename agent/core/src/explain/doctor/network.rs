@@ -113,7 +113,7 @@ pub(super) fn clocks(facts: &CellFacts, found: &mut Vec<Finding>) {
             let which = if ahead > 0 { "ahead of" } else { "behind" };
             let text = format!("the clock of {name} is {offset} {which} the others'");
             let means = "covey follows the other clocks, but the tasks on this node and their logs have the wrong time";
-            let hint = "synchronise it: timedatectl set-ntp true, or chrony";
+            let hint = "synchronise that machine's clock with `timedatectl set-ntp true`, or with chrony";
             found.push(finding("clock", vec![name.clone()], text, means, hint));
         }
     }

@@ -163,7 +163,7 @@ impl Copies<'_> {
                 let epoch = self.report(node).map(|copy| copy.epoch).unwrap_or_default();
                 format!("(epoch {epoch}) may be out of sync, because the cell was recovered")
             }
-            _ if self.went_back(node) => "has gone back to an earlier state".to_owned(),
+            _ if self.went_back(node) => "was reverted to a snapshot".to_owned(),
             _ if self.is_in_sync(node) => "is in sync".to_owned(),
             Some(since_ms) => {
                 format!(
@@ -192,9 +192,7 @@ impl Copies<'_> {
             return format!("{age}; any newer data in the other copies will be {fate}");
         }
         if self.went_back(self.mirror.pair.primary) {
-            return format!(
-                "{age}; promoting it loses all writes since then, and any newer copy will be {fate}"
-            );
+            return format!("{age}; promoting it loses all later writes, and any newer copy will be {fate}");
         }
         if !self.view.nodes.contains_key(&self.mirror.pair.primary) {
             return format!(

@@ -25,7 +25,7 @@ pub(crate) fn schedule(owner: &str, schedule: &JobSchedule) -> String {
     for times in &schedule.skipped {
         let missed = match times.first == times.last {
             true => format!("no run at {}", times.first),
-            false => format!("no run at {}, and none until {}", times.first, times.last),
+            false => format!("no runs between {} and {}", times.first, times.last),
         };
         out += &paragraph(&text(format!("{missed}: {}", times.reason)));
     }

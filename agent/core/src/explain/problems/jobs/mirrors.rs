@@ -2,7 +2,7 @@
 
 use api::{
     documents::mirrors::{MirrorState, TaskMirror},
-    observe::problems::ProblemKind,
+    observe::problems::{ProblemKind, ProblemSeverity},
 };
 use model::{job::quantity::format_bytes, util::text::counted};
 
@@ -60,7 +60,7 @@ impl Job<'_> {
         let steps: Vec<String> = steps.into_iter().flatten().collect();
         found.fix(steps.join(" && "), "continues with that copy, and sets the present data aside");
         found.fix(format!("covey volume rm {aside}"), "deletes that copy, if you do not need its data");
-        Some(found)
+        Some(Found { severity: ProblemSeverity::Broken, ..found })
     }
 
     fn almost_full(&self, mirrors: &[TaskMirror]) -> Option<Found> {
