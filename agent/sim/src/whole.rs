@@ -94,7 +94,12 @@ async fn scenario(seed: u64, telling: TraceMode, without: Option<Rule>) -> Resul
         run.undrain().await;
     }
     run.stop_faults();
-    outcome.convergence_ms = run.wait_until(CONVERGENCE_TIMEOUT_MS, convergence::has_converged).await?;
+    let mut converged = run.wait_until(CONVERGENCE_TIMEOUT_MS, convergence::has_converged).await;
+    if converged.is_err() && without.is_none() && run.time_awaits_upgrade() {
+        run.finish_upgrade().await;
+        converged = run.wait_until(CONVERGENCE_TIMEOUT_MS, convergence::has_converged).await;
+    }
+    outcome.convergence_ms = converged?;
     outcome.elections = run.cell.elections();
     outcome.statistics = run.statistics();
     let mut world = run.world.lock().unwrap();

@@ -19,6 +19,9 @@ use crate::{
     runtime::{chance, kill, now, random_in, sleep},
 };
 
+/// A cell that commits nothing in this many attempts is stuck.
+const MAX_PROPOSALS: u32 = 2_000;
+
 /// A simulated cell. The ledgers live outside the `World`, because starting them is asynchronous.
 pub(super) struct Simulation {
     pub(super) cell: Cell,
@@ -71,14 +74,16 @@ impl Simulation {
 
     pub(super) async fn propose_until_acknowledged(&mut self, command: Command) {
         let entry = Entry::new(None, true_ms(), command);
-        loop {
+        for _ in 0..MAX_PROPOSALS {
             if let Some(raft) = self.cell.leader().and_then(|id| self.cell.raft(id))
                 && propose(&raft, &entry).await.is_some()
             {
                 return;
             }
             sleep(Duration::from_millis(20)).await;
+            self.restart_stopped_cores().await;
         }
+        panic!("the cell does not commit {entry:?}");
     }
 
     /// Proposes a command through the leader, if there is one.
@@ -237,8 +242,12 @@ impl Simulation {
             failed.into_iter().for_each(|id| self.crash(id, true));
         }
         self.cell.check();
-        // If the Raft core stops, the real agent restarts only the core. Here the whole agent restarts.
-        // While the disk rejects writes, the agent continues without its Raft core.
+        self.restart_stopped_cores().await;
+    }
+
+    /// If the Raft core stops, the real agent restarts only the core. Here the whole agent restarts.
+    /// While the disk rejects writes, the agent continues without its Raft core.
+    async fn restart_stopped_cores(&mut self) {
         for id in self.cell.stopped() {
             if self.ids().contains(&id) && self.disk_fault(id).is_none() {
                 self.crash(id, false);

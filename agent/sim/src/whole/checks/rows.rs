@@ -186,6 +186,11 @@ impl Rows {
                 set_aside.extend(&primary);
             }
             let Some(rows) = self.mirrored.get(&mirror.id).filter(|_| mirror.pair.in_sync) else { continue };
+            // A user has abandoned these volumes because both copies were unusable. Only a primary could change the pair,
+            // so the ledger still calls it in sync, but covey reports it as degraded.
+            if rows.given_up >= mirror.pair.epoch {
+                continue;
+            }
             let secondary = mirror.pair.secondary.and_then(image).unwrap_or_default();
             if let Some(row) =
                 rows.acknowledged.keys().find(|row| !primary.contains(row) || !secondary.contains(row))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use agent_core::cell::clock::{CHECK_INTERVAL_MS, CellClock, Comparison, Reading, witnesses};
-use ledger::{Command, RETENTION_MS};
+use ledger::{Command, RETENTION_MS, level::LEVEL_2_1};
 use model::{
     ids::NodeId,
     time::{Now, SkippedTime},
@@ -12,6 +12,8 @@ use model::{
 use crate::{
     runtime::random_in,
     whole::{
+        convergence::active_placer,
+        machine::NEWER,
         simulation::Simulation,
         world::{World, now_ms},
     },
@@ -171,6 +173,26 @@ impl Simulation {
             1.. => world.count_fault("clock ahead"),
             _ => world.count_fault("clock behind"),
         }
+    }
+
+    /// Whether the ledger is ahead of the placer's time, and its level is too low to correct that (PROTOCOL time-set-back).
+    pub(in crate::whole) fn time_awaits_upgrade(&self) -> bool {
+        let world = self.world.lock().unwrap();
+        active_placer(&world).is_some_and(|(id, _, ledger)| {
+            ledger.level < LEVEL_2_1 && ledger.clock_ms > world.machines[&id].now().wall_ms
+        })
+    }
+
+    /// Restarts each agent with the newer version, and raises the ledger's level as `covey cell upgrade --finish` does.
+    pub(in crate::whole) async fn finish_upgrade(&mut self) {
+        let ids = self.world.lock().unwrap().ids();
+        for id in ids {
+            self.crash(id, false);
+            self.world.lock().unwrap().machines.get_mut(&id).unwrap().info.ledger_level = NEWER;
+            self.start(id).await;
+        }
+        self.propose_until_acknowledged(Command::RaiseLevel { level: NEWER }).await;
+        self.world.lock().unwrap().count_event("upgrade_for_time");
     }
 
     /// Corrects all clocks, and lets all paused machines continue.
