@@ -226,7 +226,7 @@ impl World {
         let next = machine.living().map(|(run, _)| run);
         let next = next.filter(|run| run.generation == generation).max();
         if let Some(next) = next {
-            self.checks.took_over(id, machine, next);
+            self.checks.took_over(id, machine, next, now_ms());
         }
     }
 

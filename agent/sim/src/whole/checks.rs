@@ -163,7 +163,11 @@ impl Checks {
     }
 
     /// Called when a successor has taken over from an older copy.
-    pub(super) fn took_over(&mut self, id: NodeId, machine: &Machine, next: RunId) {
+    pub(super) fn took_over(&mut self, id: NodeId, machine: &Machine, next: RunId, now_ms: u64) {
+        // A pause uses up the successor's trial, although its program does not run meanwhile.
+        if self.finished.has_just_resumed(id, now_ms) {
+            return;
+        }
         let verdict = going_back::took_over(id, machine, next);
         self.record("going_back", verdict);
     }

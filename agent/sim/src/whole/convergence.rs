@@ -52,6 +52,7 @@ pub(super) fn has_recovered(simulation: &Simulation, side: &BTreeSet<NodeId>) ->
             && !waits_for_job(agent, job)
             && !waits_for_its_node(agent, key)
             && defect(agent, key) != Some(Defect::Crashes)
+            && !keeps_crashing_version(agent, key)
         {
             return Err(format!("{job}/{} does not run: {:?}", key.index, agent.placer.core.plan()));
         }
@@ -67,6 +68,14 @@ fn desired_job(agent: &Agent, key: TaskKey) -> Option<&DesiredJob> {
 fn defect(agent: &Agent, key: TaskKey) -> Option<Defect> {
     let template = desired_job(agent, key)?.template(key.index)?;
     Defect::of(&template.env, &template.request).filter(|defect| defect.is_lasting())
+}
+
+/// Whether the task keeps an old version that crashes, because the planner finds no place for the new one.
+fn keeps_crashing_version(agent: &Agent, key: TaskKey) -> bool {
+    let core = &agent.placer.core;
+    let (Some((_, view)), Some(plan)) = (core.view(), core.plan()) else { return false };
+    let mut copies = view.nodes.values().filter_map(|node| node.tasks.get(&key));
+    plan.blocked.contains_key(&key) && copies.any(|copy| copy.failures > 1)
 }
 
 /// Whether the task is waiting because the node with its volume is gone or drained.

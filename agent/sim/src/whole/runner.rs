@@ -98,6 +98,7 @@ impl World {
         let Some(this) = self.run(id, run).filter(|r| r.stage == Stage::Starting) else { return };
         if has_disk_fault || !calm && chance(30) {
             self.machines.get_mut(&id).unwrap().runs.remove(&run);
+            self.check_machine(id);
             return self.send_run_event(
                 id,
                 run,
@@ -200,7 +201,7 @@ impl World {
     pub(super) fn evict(&mut self, id: NodeId) {
         let machine = self.machines.get_mut(&id).unwrap();
         let here: Vec<(RunId, bool)> = machine.living().map(|(run, one)| (run, one.band.is_prod())).collect();
-        if here.is_empty() || !self.agents.contains_key(&id) {
+        if here.is_empty() || !self.agents.contains_key(&id) || self.net.is_paused(id) {
             return;
         }
         let (run, prod) = here[random_in(0..here.len() as u64) as usize];

@@ -31,10 +31,13 @@ impl Finished {
         self.resumed_ms.insert(id, now_ms);
     }
 
+    pub(super) fn has_just_resumed(&self, id: NodeId, now_ms: u64) -> bool {
+        self.resumed_ms.get(&id).is_some_and(|at_ms| now_ms < at_ms + SESSION_TIMEOUT_MS)
+    }
+
     pub(super) fn starts(&self, id: NodeId, run: RunId, now_ms: u64) -> CheckResult {
         // A pause can fall between any check and the start that it allows.
-        let was_paused = self.resumed_ms.get(&id).is_some_and(|at_ms| now_ms < at_ms + SESSION_TIMEOUT_MS);
-        if self.succeeded.contains(&run.key) && !was_paused {
+        if self.succeeded.contains(&run.key) && !self.has_just_resumed(id, now_ms) {
             return Err(format!("{run} starts on n{} after its success was committed", id.0));
         }
         Ok(())
