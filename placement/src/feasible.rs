@@ -1,10 +1,6 @@
 //! Which nodes can run a task, and why the others cannot.
 
-use alloc::{
-    collections::BTreeMap,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::BTreeMap;
 
 use model::{
     capacity::FreeCapacity,

@@ -7,7 +7,7 @@
 mod mirrors;
 mod nodes;
 
-use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
+use std::{collections::BTreeSet, sync::Arc};
 
 use ledger::{Command, CurrentDocument, Ledger, UpdateState, UpdateStep};
 use model::{

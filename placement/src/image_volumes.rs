@@ -2,12 +2,7 @@
 //!
 //! The user has never written such a volume down, so they cannot be expected to carry it through their edits.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
-    vec::Vec,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::Ledger;
 use model::{

@@ -9,11 +9,9 @@ mod sizing;
 mod system;
 pub(crate) mod variants;
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    string::{String, ToString},
     sync::Arc,
-    vec::Vec,
 };
 
 use ledger::{Freeze, JobRecord, Ledger, Recoveries, Update, UpdateState, Volumes};

@@ -5,10 +5,9 @@
 //! of all nodes. [`forecast`], [`why`] and [`whatif`] run the planner on a copy of the state.
 //!
 //! This crate must not know about I/O, clocks, network messages or containers, and it neither logs nor draws
-//! random numbers. `no_std` enforces this. Time is an argument and maps are ordered, so the same inputs give
+//! random numbers. Clippy enforces this. Time is an argument and maps are ordered, so the same inputs give
 //! the same result on any machine.
-#![no_std]
-extern crate alloc;
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod feasible;
 pub mod forecast;

@@ -24,7 +24,7 @@ pub mod system;
 mod unknown;
 pub(crate) mod updates;
 
-use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
+use std::{collections::BTreeMap, sync::Arc};
 
 use ledger::{Completion, UpdateStep};
 use model::{

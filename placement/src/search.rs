@@ -10,7 +10,7 @@ mod future_room;
 mod obstacles;
 mod spread;
 
-use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
+use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     ids::Uid,

@@ -6,8 +6,7 @@ mod cell;
 pub mod compact;
 pub mod experiments;
 
-use alloc::{collections::BTreeMap, format, string::String, vec, vec::Vec};
-use core::str::FromStr;
+use std::{collections::BTreeMap, str::FromStr};
 
 use model::{
     ids::BadId,
@@ -116,7 +115,7 @@ impl Outcome {
 
     /// Returns the number of nodes with at least one task.
     pub fn nodes_used(&self) -> usize {
-        self.nodes.iter().flatten().collect::<alloc::collections::BTreeSet<_>>().len()
+        self.nodes.iter().flatten().collect::<std::collections::BTreeSet<_>>().len()
     }
 
     /// Returns the share of each resource that is stranded, that is, free on nodes where another resource is

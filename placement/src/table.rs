@@ -14,13 +14,10 @@ mod shares;
 mod undo;
 pub(crate) mod victims;
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    string::String,
-    vec,
-    vec::Vec,
+    ops::Range,
 };
-use core::ops::Range;
 
 use model::{
     capacity::is_reclaimable,
@@ -229,13 +226,13 @@ impl Column {
             is_reclaimable: is_reclaimable(name),
             weight: 1.0 / capacity.iter().map(|amount| *amount as f64).sum::<f64>(),
             capacity,
-            free: core::array::from_fn(|_| vec![0; rows]),
+            free: std::array::from_fn(|_| vec![0; rows]),
             free_after_batch: vec![[0; 2]; rows],
             idle: Vec::new(),
-            most_free: core::array::from_fn(|_| blocks.iter().map(|block| (0, block.rows.start)).collect()),
-            stranded: core::array::from_fn(|_| vec![0.0; rows]),
+            most_free: std::array::from_fn(|_| blocks.iter().map(|block| (0, block.rows.start)).collect()),
+            stranded: std::array::from_fn(|_| vec![0.0; rows]),
             scarcest_on: [rows; 3],
-            evictable: core::array::from_fn(|_| vec![0; rows]),
+            evictable: std::array::from_fn(|_| vec![0; rows]),
         }
     }
 
@@ -279,7 +276,7 @@ impl Table {
         table.fewest_dimensions =
             table.dimensions.iter().copied().filter(|n| *n > 0.0).reduce(f32::min).unwrap_or(0.0);
         table.lowest_prod = vec![0; rows.len()];
-        table.lowest_rank = core::array::from_fn(|_| vec![0; rows.len()]);
+        table.lowest_rank = std::array::from_fn(|_| vec![0; rows.len()]);
         table.positions = rows.iter().enumerate().map(|(at, row)| (row.id, at)).collect();
         table.planned = RowSet::empty(&table);
         nodes.iter().enumerate().for_each(|(row, (.., node))| table.read(row, node));
@@ -345,7 +342,7 @@ impl Table {
             return;
         }
         let Slot { block, bit } = self.place(row);
-        let before = core::mem::replace(&mut self.rows[row].images, images.clone());
+        let before = std::mem::replace(&mut self.rows[row].images, images.clone());
         for digest in before.symmetric_difference(images) {
             let at = *self.digests.entry(digest.clone()).or_insert(self.images.len());
             if at == self.images.len() {

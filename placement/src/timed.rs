@@ -1,8 +1,6 @@
 //! The placer's time-driven work: starting scheduled runs, and failing batch jobs at their deadline
 //! (docs/batch.md). This is not part of a plan, so forecasts start no runs.
 
-use alloc::vec::Vec;
-
 use ledger::{BatchFailure, RunTime, SkipCause, Skipped, TimedAction, TimedStep};
 use model::job::timing::{MAX_OPEN_RUNS, Missed, Overlap};
 
@@ -165,7 +163,7 @@ pub fn blocking_run<'a>(intent: &'a Intent, wanted: &'a DesiredJob, now_ms: u64)
     let overdue = state.until_ms.saturating_add(1)..=now_ms;
     let times = skipped.chain([overdue]).flat_map(|range| {
         let first = calendar.next(range.start().saturating_sub(1).max(blocked_ms));
-        core::iter::successors(first, |ms| calendar.next(*ms)).take_while(move |ms| ms <= range.end())
+        std::iter::successors(first, |ms| calendar.next(*ms)).take_while(move |ms| ms <= range.end())
     });
     let mut times = times.take(MAX_COUNTED_MISSES);
     let since_ms = times.next()?;

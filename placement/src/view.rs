@@ -7,11 +7,7 @@
 mod predecessor;
 mod task_reports;
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    string::String,
-    vec::Vec,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{Holder, IndexName, Update};
 use model::{

@@ -3,13 +3,6 @@
 //! If that node is gone, the task waits for it. Only a user can decide otherwise: in advance with `on_node_loss = "empty"`, or
 //! later with `covey volume restore` or `covey volume start-empty`.
 
-use alloc::{
-    boxed::Box,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use ledger::{VolumeCopy, Volumes};
 use model::{
     ids::NodeId,

@@ -14,11 +14,7 @@
 //! A voter that has lost its ledger must not vote, because it could help elect a leader that lacks the latest
 //! entries. It is demoted, removed, and then added again like a new node.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    string::String,
-    vec::Vec,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use derive_more::Display;
 use model::ids::NodeId;

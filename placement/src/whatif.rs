@@ -4,12 +4,7 @@
 pub mod more;
 mod volumes;
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{Command, UpdateState, UpdateVerb};
 use model::{

@@ -14,14 +14,9 @@ mod remedy;
 mod room;
 mod search;
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-use core::{
+use std::{
     cell::OnceCell,
+    collections::BTreeMap,
     ops::{Range, RangeInclusive},
 };
 

@@ -105,9 +105,7 @@ impl FreeCapacity {
     /// Returns the first resource, in name order, that is insufficient for `wanted`, as `(name, requested,
     /// available)`.
     pub fn first_shortage<'a>(&self, band: Band, wanted: &'a Resources) -> Option<(&'a str, u64, u64)> {
-        let of = |(name, amount): (&'a alloc::string::String, &u64)| {
-            (name.as_str(), *amount, self.available(band, name))
-        };
+        let of = |(name, amount): (&'a String, &u64)| (name.as_str(), *amount, self.available(band, name));
         wanted.0.iter().map(of).find(|(_, amount, here)| amount > here)
     }
 }

@@ -1,11 +1,6 @@
 //! What a newer version of a job requires for a running copy: nothing, an update in place, or a new run.
 
-use alloc::{
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::BTreeSet;
 
 use crate::{
     job::container::Class,

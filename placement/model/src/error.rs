@@ -1,10 +1,6 @@
 //! The error that a client or another node receives: a code for programs, and a message and a hint for people.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-};
-use core::fmt;
+use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -5,16 +5,12 @@
 mod task_principal;
 mod token_principal;
 
-use alloc::{
-    format,
-    string::{String, ToString},
-};
-use core::{fmt, str::FromStr};
 use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_with::{DeserializeFromStr, SerializeDisplay};
 use sha2::{Digest, Sha256};
+use std::{fmt, str::FromStr};
 
 pub use self::{task_principal::fingerprint, token_principal::TokenPrincipal};
 use crate::util::text::hex;
@@ -103,7 +99,7 @@ impl JobKey {
     }
 
     /// Returns the key range that covers all scheduled runs of this job.
-    pub fn runs(&self) -> core::ops::Range<JobKey> {
+    pub fn runs(&self) -> std::ops::Range<JobKey> {
         // `/` is the character after `.` in ASCII.
         self.run(0)..JobKey { owner: self.owner.clone(), name: format!("{}/", self.name) }
     }

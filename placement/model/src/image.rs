@@ -1,10 +1,6 @@
 //! How a job pins an image, and which architectures the image runs on.
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-};
+use std::collections::BTreeMap;
 
 /// The label with a node's architecture.
 pub const ARCH: &str = "arch";

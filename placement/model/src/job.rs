@@ -23,13 +23,11 @@ pub mod stack;
 pub mod timing;
 pub mod update;
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    string::String,
+    str::FromStr,
     sync::Arc,
-    vec::Vec,
 };
-use core::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -59,7 +57,7 @@ pub(crate) const DEFAULT_SETTLE_MS: u64 = 3_000;
 pub(crate) const DEFAULT_WATCH_MS: u64 = 10_000;
 
 /// The numbers that the ports of a private task get if the job file gives none.
-const UNNUMBERED_PORTS: core::ops::Range<u16> = 20_000..30_000;
+const UNNUMBERED_PORTS: std::ops::Range<u16> = 20_000..30_000;
 
 /// Priority bands as in Borg, lowest first. The two highest are called *prod*.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]

@@ -5,9 +5,8 @@
 //! have the basic types, [`obstacle`] says why a task cannot be placed, and [`error::Refusal`] is the error
 //! that clients receive.
 //!
-//! This crate must not know about the ledger, the planner, I/O or clocks. It is `no_std`.
-#![no_std]
-extern crate alloc;
+//! This crate must not know about the ledger, the planner, I/O or clocks.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod capacity;
 pub mod ceilings;

@@ -1,7 +1,5 @@
 //! What nodes report about their copies of mirrored volumes (`copies = 2`).
 
-use alloc::string::String;
-
 use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -84,7 +82,7 @@ pub struct CopyReport {
     #[serde(default)]
     pub acknowledged: Position,
     /// The node knows that the copy has gone back in time. A primary then reports the state `Failed`.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_behind: bool,
 }
 

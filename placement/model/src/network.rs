@@ -3,8 +3,7 @@
 //! A cell has one or more *ranges* of 65,536 addresses. The ledger divides them into *blocks* of 256 and assigns
 //! each block to a node, which allocates its addresses to tasks without asking anybody.
 
-use alloc::{string::String, vec::Vec};
-use core::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 
 pub use ipnet::{IpNet, Ipv4Net};
 use schemars::JsonSchema;

@@ -1,12 +1,6 @@
 //! What a node reports about itself.
 
-use alloc::{
-    boxed::Box,
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
-    vec::Vec,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -84,11 +78,11 @@ pub struct NodeInfo {
     pub findings: Vec<NodeFinding>,
     /// Whether the machine is shutting down, so that the node stops its tasks and accepts no new ones. The
     /// next agent reports without the flag.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shutting_down: bool,
     /// Whether the disk with the data directory has failed, so that the node gives up its work. The next agent
     /// reports without the flag.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_failed: bool,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub network: NodeNetwork,
@@ -179,7 +173,7 @@ pub struct IndexVolumes {
     pub bytes: u64,
     /// Whether the node is moving the volumes to another node. It will delete them or make them current again
     /// by itself.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub moving: bool,
     /// The disk image that holds the volumes, if they are mirrored. The ledger then decides which copy is
     /// current, whatever the generation.
@@ -189,7 +183,7 @@ pub struct IndexVolumes {
 
 /// A task that failed several times in a row on a node. The node stores the record, so that every placer knows it, and
 /// deletes it when it expires.
-#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "core::ops::Not::not")])]
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FailureRecord {
     pub key: TaskKey,

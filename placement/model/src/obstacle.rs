@@ -2,13 +2,7 @@
 
 mod amounts;
 
-use alloc::{
-    boxed::Box,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-use core::fmt;
+use std::fmt;
 
 use derive_more::Display;
 
@@ -542,7 +536,6 @@ fn no_match(f: &mut fmt::Formatter<'_>, constraint: &str, label: &str, values: &
 mod tests {
     use super::*;
     use crate::resources::{CPU, MEMORY};
-    use alloc::vec;
 
     fn short(resource: &str, wanted: u64, free: u64, capacity: u64, nodes: &[&str]) -> String {
         let reason = Infeasible::InsufficientResource { resource: resource.into(), wanted, free, capacity };

@@ -18,7 +18,7 @@ pub struct Victim {
     pub generation: Generation,
     /// Whether the victim keeps running for now, because its job's `max_unavailable` is spent. The placer
     /// stops it later.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deferred: bool,
 }
 

@@ -1,11 +1,8 @@
 //! Amounts of resources.
 
-use alloc::{
-    collections::BTreeMap,
-    string::{String, ToString},
-};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Thousandths of a core.
 pub const CPU: &str = "cpu_milli";
@@ -87,7 +84,7 @@ impl<'a> FromIterator<(&'a str, u64)> for Resources {
     }
 }
 
-impl<'a> core::iter::Sum<&'a Resources> for Resources {
+impl<'a> std::iter::Sum<&'a Resources> for Resources {
     fn sum<I: Iterator<Item = &'a Resources>>(all: I) -> Self {
         let mut sum = Resources::default();
         all.for_each(|one| sum.add(one));

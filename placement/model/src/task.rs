@@ -6,8 +6,7 @@ mod in_alloc;
 mod oom;
 pub mod symptom;
 
-use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
-use core::{fmt, net::Ipv4Addr};
+use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -313,7 +312,7 @@ pub struct Report {
     /// The ports on which the task listens, by name.
     pub ports: BTreeMap<String, u16>,
     /// Whether the task uses its node's network, so that its `ports` are ports of the node.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host_network: bool,
     /// The task's address, which it has from its admission on. `None` without a private network.
     #[schemars(with = "Option<String>")]
@@ -360,11 +359,11 @@ pub struct Report {
     /// The OOM kills in the current run, if any.
     pub oom_kills: Option<OomKills>,
     /// The present run has been ready without interruption for the `watch_ms` of its specification.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub watched: bool,
     /// Whether the machine went down during the task's watch period. The task then restarts only after a
     /// `Keep`.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub machine_lost: bool,
     /// The verdict of the task's gate, if one is judging it.
     pub gate: Option<GateReport>,

@@ -1,7 +1,5 @@
 //! A point in time. Callers read the clocks; nothing in this crate does.
 
-use alloc::vec::Vec;
-
 use serde::{Deserialize, Serialize};
 
 /// Monotonic time for deadlines, which also counts while the machine is suspended, and wall time for display.

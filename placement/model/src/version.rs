@@ -1,7 +1,5 @@
 //! Versions of covey. Major versions do not work together: only snapshots and backups pass from one to the next.
 
-use alloc::vec::Vec;
-
 /// The major version of this build.
 pub const MAJOR: u32 = match u32::from_str_radix(env!("CARGO_PKG_VERSION_MAJOR"), 10) {
     Ok(major) => major,

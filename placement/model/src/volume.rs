@@ -1,7 +1,6 @@
 //! The names of volumes, and the reasons why a task cannot reach one.
 
-use alloc::{format, string::String, vec::Vec};
-use core::fmt;
+use std::fmt;
 
 use derive_more::Display;
 use schemars::JsonSchema;

@@ -1,8 +1,6 @@
 //! Simulates failovers and handovers. A resync completes only if a handover waits for it, because a forecast must not
 //! make data look safer than it is.
 
-use alloc::vec::Vec;
-
 use ledger::{Command, Mirror, MirrorChange, MirrorStep, PairChange};
 use model::{
     ids::NodeId,

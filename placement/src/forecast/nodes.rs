@@ -1,7 +1,6 @@
 //! Simulated nodes that carry out every order.
 
-use alloc::{collections::BTreeSet, vec::Vec};
-use core::mem::take;
+use std::{collections::BTreeSet, mem::take};
 
 use model::{
     change::growth,

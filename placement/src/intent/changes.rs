@@ -1,8 +1,7 @@
 //! Compares the versions of a job.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    string::String,
     sync::Arc,
 };
 

@@ -1,7 +1,6 @@
 //! Sets of a job's indexes.
 
-use alloc::vec::Vec;
-use core::ops::Range;
+use std::ops::Range;
 
 use model::job::{Job, Kind};
 
@@ -24,7 +23,7 @@ impl DesiredJob {
             others.chain(unwanted).filter(|index| *index < count).chain([count]).collect();
         ends.sort();
         let mut start = 0;
-        let gaps = ends.into_iter().map(|end| core::mem::replace(&mut start, end + 1)..end);
+        let gaps = ends.into_iter().map(|end| std::mem::replace(&mut start, end + 1)..end);
         gaps.filter(|gap| !gap.is_empty()).collect()
     }
 

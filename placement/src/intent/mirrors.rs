@@ -1,11 +1,9 @@
 //! Finds the tasks that belong to each mirror, so that plans need not search for them.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    string::String,
-    vec::Vec,
+    ops::RangeInclusive,
 };
-use core::ops::RangeInclusive;
 
 use ledger::Mirror;
 use model::{

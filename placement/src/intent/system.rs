@@ -1,6 +1,6 @@
 //! The indexes of a system job: each belongs to one node.
 
-use alloc::sync::Arc;
+use std::sync::Arc;
 
 use ledger::NodeUse;
 use model::{ids::NodeId, job::Kind};

@@ -1,6 +1,6 @@
 //! The architectures on which the tasks of a job can run.
 
-use alloc::{collections::BTreeMap, string::String};
+use std::collections::BTreeMap;
 
 use model::{
     image::{ARCH, Pinned},

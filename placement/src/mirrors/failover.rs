@@ -1,7 +1,5 @@
 //! Decides whether the primary can be used, and whether the secondary replaces it.
 
-use alloc::{format, string::String};
-
 use ledger::Mirror;
 use model::{
     ids::NodeId,

@@ -1,10 +1,6 @@
 //! Whether a node suits a copy, and the tasks that would follow it there (PROTOCOL mirror-placement).
 
-use alloc::{
-    collections::BTreeMap,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::BTreeMap;
 
 use model::{
     ids::{NodeId, TaskKey},

@@ -1,6 +1,6 @@
 //! Decides when a running primary hands its role to the secondary (PROTOCOL mirror-handover).
 
-use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
+use std::collections::BTreeSet;
 
 use model::{
     ids::{NodeId, TaskKey},

@@ -1,11 +1,6 @@
 //! The state of a mirror as users see it.
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::BTreeMap;
 
 use ledger::Mirror;
 use model::{ids::NodeId, job::quantity::format_bytes, mirror::CopyState};

@@ -1,9 +1,6 @@
 //! Finds the next change for each mirror.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{Mirror, MirrorChange, MirrorStep, PairChange};
 use model::{

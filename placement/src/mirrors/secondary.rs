@@ -1,6 +1,6 @@
 //! Chooses the node of the second copy, and decides when to give up on it (PROTOCOL mirror-placement).
 
-use alloc::collections::BTreeMap;
+use std::collections::BTreeMap;
 
 use model::{ids::NodeId, job::eligibility::satisfies, mirror::CopyState, obstacle::Infeasible};
 

@@ -2,14 +2,12 @@
 //! search: either the alloc can take the task or the task waits. The alloc itself is placed like any other
 //! task.
 
-use alloc::{
+use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
+    ops::Range,
     sync::Arc,
-    vec::Vec,
 };
-use core::{cmp::Reverse, ops::Range};
 
 use model::{
     change::growth,
@@ -62,7 +60,7 @@ pub(super) fn place(jobs: &mut [JobProgress<'_>], table: &mut Table, plan: &mut 
                     offer(now, job, indexes.start, &mut rooms, table).map_err(|why| Vec::from([why])),
                 ),
             };
-            let alike = core::mem::replace(&mut indexes.start, end)..end;
+            let alike = std::mem::replace(&mut indexes.start, end)..end;
             let is_stuck = outcome.as_ref().is_err_and(|all| all.iter().any(|why| !why.reason.is_passing()));
             now.down.add_all(alike.clone(), if is_stuck { DownCause::Unplaced } else { DownCause::Ordered });
             match outcome.map_err(Arc::new) {

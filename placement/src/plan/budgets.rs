@@ -1,7 +1,7 @@
 //! Tracks the disruption budgets of all jobs during one plan. Preemptions and alloc moves need this, because
 //! they affect several jobs.
 
-use alloc::{collections::BTreeMap, format};
+use std::collections::BTreeMap;
 
 use model::{
     ids::{JobKey, TaskKey, Uid},

@@ -4,15 +4,11 @@ mod gang;
 mod queue;
 mod reserve;
 
-use alloc::{
-    boxed::Box,
+use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BinaryHeap},
-    format,
-    string::String,
     sync::Arc,
-    vec::Vec,
 };
-use core::cmp::Reverse;
 
 use model::{
     ids::{TaskKey, Uid},

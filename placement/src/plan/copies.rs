@@ -1,8 +1,6 @@
 //! Looks up copies and open offers by job name and index, of which only one copy may run at a time
 //! (PROTOCOL one-copy), and then by task key.
 
-use alloc::vec::Vec;
-
 use model::{
     ids::{NodeId, TaskKey, Uid},
     task::{Report, State},

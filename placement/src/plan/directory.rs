@@ -1,12 +1,10 @@
 //! An index from jobs to the nodes that have their tasks, so that a plan never scans all nodes.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    string::String,
+    ops::RangeInclusive,
     sync::Arc,
-    vec::Vec,
 };
-use core::ops::RangeInclusive;
 
 use model::{
     ids::{JobKey, NodeId, TaskKey, Uid},

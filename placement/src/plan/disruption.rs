@@ -1,8 +1,7 @@
 //! The disruption limit: how many of a job's tasks covey takes down at once. Updates, restarts and drains
 //! share this budget (PROTOCOL disruption-budget).
 
-use alloc::collections::BTreeMap;
-use core::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
 use model::{ids::Uid, job::Kind, task::State};
 

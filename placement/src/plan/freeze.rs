@@ -1,8 +1,6 @@
 //! While the cell is frozen, a plan defers everything that no user has requested since the freeze began
 //! (docs/nodes.md).
 
-use alloc::vec::Vec;
-
 use model::{
     change::Change,
     obstacle::{FrozenStep, Infeasible, Obstacle},

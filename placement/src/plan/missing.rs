@@ -1,8 +1,7 @@
 //! Handles the desired indexes that have neither a copy nor an offer. It groups equivalent ones, and finds
 //! those that may not start yet.
 
-use alloc::collections::BTreeSet;
-use core::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 use model::obstacle::{FrozenStep, Infeasible, Obstacle};
 
@@ -21,7 +20,7 @@ use super::{
 pub(super) fn add(now: &mut JobProgress<'_>, indexes: &Range<u32>, plan: &mut Plan) {
     let ends = exceptions(now, indexes).into_iter().flat_map(|index| [index, index + 1]).chain([indexes.end]);
     let mut start = indexes.start;
-    for alike in ends.map(|end| core::mem::replace(&mut start, end)..end).filter(|alike| !alike.is_empty()) {
+    for alike in ends.map(|end| std::mem::replace(&mut start, end)..end).filter(|alike| !alike.is_empty()) {
         match must_wait(now, alike.start) {
             Some(pending) => plan.pending.insert(now.wanted.uid(), alike, pending),
             None if freeze::holds_placement(now.cell, now.wanted, alike.start) => {

@@ -1,8 +1,7 @@
 //! Pending tasks, stored as index ranges so that a million tasks with the same obstacles cost no more than
 //! one.
 
-use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
-use core::ops::Range;
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use model::{
     ids::{TaskKey, Uid},
@@ -137,7 +136,7 @@ fn merge<T, K: Ord>(
 ) -> impl Iterator<Item = T> {
     let mut left = left.peekable();
     let mut right = right.peekable();
-    core::iter::from_fn(move || {
+    std::iter::from_fn(move || {
         let bound = right.peek().map(&key);
         left.next_if(|item| bound.is_none_or(|bound| key(item) <= bound)).or_else(|| right.next())
     })

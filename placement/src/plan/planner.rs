@@ -3,12 +3,11 @@
 //! A plan considers only *open* indexes. An index that contributed nothing to a plan is closed until its job
 //! or one of its nodes changes.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
-    vec::Vec,
 };
-use core::ops::Range;
 
 use model::{
     ids::{JobKey, NodeId, TaskKey, Uid},
@@ -178,8 +177,8 @@ impl Planner {
     }
 
     fn read_changes(&mut self, intent: &Intent, view: &View) {
-        let is_first = !core::mem::replace(&mut self.has_planned, true);
-        let mut changed = core::mem::take(&mut self.changed_nodes);
+        let is_first = !std::mem::replace(&mut self.has_planned, true);
+        let mut changed = std::mem::take(&mut self.changed_nodes);
         if is_first {
             changed = view.nodes.keys().copied().collect();
         }
@@ -191,7 +190,7 @@ impl Planner {
             });
         }
         if !Arc::ptr_eq(&self.mirrors, &intent.mirrors) {
-            let earlier = core::mem::replace(&mut self.mirrors, intent.mirrors.clone());
+            let earlier = std::mem::replace(&mut self.mirrors, intent.mirrors.clone());
             let jobs =
                 earlier.jobs_changed_in(&intent.mirrors).chain(intent.mirrors.jobs_changed_in(&earlier));
             jobs.for_each(|job| self.job_changed(job));
@@ -200,7 +199,7 @@ impl Planner {
         self.nodes.take_if(|nodes| !nodes.table.update(view, &changed));
         self.nodes.iter_mut().for_each(Nodes::forget_budgets);
         let all_reported = self.directory.not_reported.is_empty();
-        if core::mem::replace(&mut self.all_reported, all_reported) != all_reported || is_first {
+        if std::mem::replace(&mut self.all_reported, all_reported) != all_reported || is_first {
             intent.jobs.keys().for_each(|job| self.job_changed(job));
         }
     }

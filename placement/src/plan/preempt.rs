@@ -1,8 +1,7 @@
 //! Decides when preemption victims are stopped. They stop at once, unless their job sets `max_unavailable`
 //! explicitly and that budget is spent (PROTOCOL deferred-victims).
 
-use alloc::{format, vec::Vec};
-use core::cmp::Reverse;
+use std::cmp::Reverse;
 
 use model::{ids::TaskKey, preemption::Victim};
 

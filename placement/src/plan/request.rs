@@ -1,7 +1,7 @@
 //! A placement request: a search that is narrowed by one index's volumes, the nodes that refused it, and the
 //! stage of its update.
 
-use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
+use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     image::ARCH,
@@ -245,7 +245,7 @@ impl<'a> Request<'a> {
         for (label, most) in &self.job.max_per {
             let full = now.occupancy.full(table, label, *most, self.index);
             let only = self.search.only(table);
-            *only = core::mem::take(only).and(|block| !full.0[block]);
+            *only = std::mem::take(only).and(|block| !full.0[block]);
             self.full.push(full);
         }
     }
@@ -253,7 +253,7 @@ impl<'a> Request<'a> {
     pub(super) fn exclude(&mut self, table: &Table, rows: RowSet, reason: Infeasible) {
         let only = self.search.only(table);
         let rows = rows.and(|block| only.0[block]);
-        *only = core::mem::take(only).and(|block| !rows.0[block]);
+        *only = std::mem::take(only).and(|block| !rows.0[block]);
         self.obstacles.extend(table.obstacle(reason, &rows));
     }
 

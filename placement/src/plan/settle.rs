@@ -3,8 +3,7 @@
 mod displaced;
 mod gang;
 
-use alloc::{format, string::ToString, vec::Vec};
-use core::{cell::OnceCell, ops::Range};
+use std::{cell::OnceCell, ops::Range};
 
 use ledger::{Completion, FinishedRun, UpdateStep};
 use model::{

@@ -1,10 +1,9 @@
 //! Decides on which nodes system jobs run (docs/jobs.md). A change is a step for the ledger; once that is applied, the tasks
 //! are planned like those of a service.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    vec::Vec,
 };
 
 use ledger::NodeUse;

@@ -3,8 +3,7 @@
 //! After a failover, that is nearly every task. They all wait for the same reason, so their jobs need not stay open.
 //! Otherwise the plan after each first report would examine the whole cell.
 
-use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
-use core::ops::Range;
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use model::{
     ids::{JobKey, Uid},
@@ -35,7 +34,7 @@ impl UnknownTasks {
         }
         if let Some(wanted) = wanted.filter(|wanted| !missing.is_empty() && only_waits(cell, wanted)) {
             self.uids.insert(name.clone(), wanted.uid());
-            self.ranges.insert(wanted.uid(), core::mem::take(missing));
+            self.ranges.insert(wanted.uid(), std::mem::take(missing));
         }
     }
 

@@ -3,8 +3,6 @@
 //! A budget depends on tasks all over the cell, so it cannot be part of the results that are cached per block.
 //! This second search runs only if the cheapest victims would exceed a budget.
 
-use alloc::vec::Vec;
-
 use model::ids::Uid;
 
 use super::{Nodes, Place, Search, Spread, class::Mode};

@@ -1,6 +1,6 @@
 //! Equivalence classes: tasks that rank all nodes in the same way, whichever job they belong to.
 
-use alloc::{string::String, sync::Arc, vec::Vec};
+use std::sync::Arc;
 
 use model::job::Constraint;
 

@@ -1,7 +1,5 @@
 //! Searches for room that is not free yet.
 
-use alloc::{vec, vec::Vec};
-
 use model::job::Job;
 
 use super::{Nodes, Search, class::Cached};

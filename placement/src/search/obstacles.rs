@@ -1,6 +1,6 @@
 //! Explains why a class cannot be placed. The obstacles on each node are computed a block at a time.
 
-use alloc::{string::ToString, sync::Arc, vec::Vec};
+use std::sync::Arc;
 
 use model::{
     job::{Constraint, eligibility::untolerated},

@@ -1,6 +1,6 @@
 //! The distribution of a job's tasks over failure domains.
 
-use alloc::{string::String, sync::Arc, vec, vec::Vec};
+use std::sync::Arc;
 
 use model::job::{Job, document::MAX_SPREAD_LABELS};
 

@@ -1,7 +1,5 @@
 //! Textbook bin-packing policies, used as baselines for covey's planner.
 
-use alloc::vec::Vec;
-
 use model::resources::Resources;
 
 use super::{Node, Outcome, Policy, Task};

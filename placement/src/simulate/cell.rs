@@ -1,7 +1,6 @@
 //! A cell without a ledger, whose nodes carry out every command instantly.
 
-use alloc::{string::String, sync::Arc, vec::Vec};
-use core::cmp::Reverse;
+use std::{cmp::Reverse, sync::Arc};
 
 use ledger::level::LEVEL;
 use model::{
@@ -107,7 +106,7 @@ impl Cell {
     /// Carries out a plan, then evicts tasks as if prod used its full limits.
     pub fn carry_out(&mut self, plan: &Plan) {
         let victims = plan.victims().map(|victim| victim.key);
-        self.preempted += victims.collect::<alloc::collections::BTreeSet<_>>().len();
+        self.preempted += victims.collect::<std::collections::BTreeSet<_>>().len();
         for id in carry_out(&mut self.view, plan, &mut self.next) {
             self.planner.node_changed(id);
             while let Some(eviction) = self.reclaim(id) {

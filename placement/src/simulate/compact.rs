@@ -1,7 +1,5 @@
 //! Cell compaction: how few nodes a policy needs for a workload (Verma et al., EuroSys 2015, 5.1).
 
-use alloc::vec::Vec;
-
 use model::resources::Resources;
 use sha2::{Digest, Sha256};
 

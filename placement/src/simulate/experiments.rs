@@ -6,7 +6,7 @@ mod pack;
 mod tests;
 mod workload;
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use std::collections::BTreeMap;
 
 use model::resources::{CPU, MEMORY};
 use serde::Serialize;

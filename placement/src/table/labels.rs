@@ -1,6 +1,6 @@
 //! Labels and constraints, evaluated once for a table.
 
-use alloc::{collections::BTreeMap, string::String, sync::Arc, vec, vec::Vec};
+use std::{collections::BTreeMap, sync::Arc};
 
 use model::job::{
     Constraint,

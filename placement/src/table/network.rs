@@ -1,7 +1,5 @@
 //! What tasks need from a node's network: an address, or particular ports of the node.
 
-use alloc::{format, vec::Vec};
-
 use model::{
     job::{Band, Template, container::Network},
     obstacle::{Infeasible, MAX_SHOWN_BYTES},

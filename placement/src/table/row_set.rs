@@ -1,7 +1,5 @@
 //! Bit sets of table rows.
 
-use alloc::{vec, vec::Vec};
-
 use super::{Block, Table};
 
 /// A set of table rows, with one word per block.
@@ -66,7 +64,7 @@ impl RowSet {
 
 /// The positions of the bits that are set, lowest first.
 pub(crate) fn bits(mut mask: u64) -> impl Iterator<Item = usize> {
-    core::iter::from_fn(move || {
+    std::iter::from_fn(move || {
         let lowest = (mask != 0).then(|| mask.trailing_zeros() as usize)?;
         mask &= mask - 1;
         Some(lowest)

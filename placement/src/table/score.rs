@@ -6,8 +6,6 @@
 //! growth in stranded resources depends only on how far the scarcest share falls, multiplied by the node's
 //! number of resources. That product is the cost.
 
-use alloc::vec::Vec;
-
 use super::{Column, Demand, MAX_BLOCK_ROWS, NON_PROD, PORTS, PROD, Side, Table, bits};
 
 /// The extra cost of a node that lacks the image, as a fraction of the task's size.
@@ -28,7 +26,7 @@ pub(crate) fn measure_stranded(columns: &mut [Column], row: usize) {
         let scarcest = resources.iter().map(share).fold(f64::MAX, f64::min);
         for column in &mut *resources {
             let stranded = (share(column) - scarcest) as f32;
-            let before = core::mem::replace(&mut column.stranded[side][row], stranded);
+            let before = std::mem::replace(&mut column.stranded[side][row], stranded);
             column.scarcest_on[side] += usize::from(stranded == 0.0);
             column.scarcest_on[side] -= usize::from(before == 0.0);
         }

@@ -2,7 +2,7 @@
 //!
 //! The sums follow the rows as they change. They are integers, so they do not depend on the order of the changes.
 
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use std::collections::BTreeMap;
 
 use model::{job::Band, resources::DISK};
 

@@ -1,6 +1,6 @@
 //! Rolls back what a plan has tried on the table, for example for a gang of which only a part fits.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use std::collections::BTreeMap;
 
 use super::{NON_PROD, PROD, Table, victims::Holder};
 

@@ -1,10 +1,9 @@
 //! Chooses which tasks on a node are preempted for another task.
 
-use alloc::{
+use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    vec::Vec,
 };
-use core::cmp::Reverse;
 
 use model::{
     ids::Uid,

@@ -1,10 +1,7 @@
 //! The reports of one node's tasks.
 
-use alloc::{
-    boxed::Box,
+use std::{
     collections::{BTreeMap, btree_map},
-};
-use core::{
     iter::Map,
     ops::{Index, RangeBounds},
 };
@@ -50,7 +47,7 @@ impl TaskReports {
     pub fn insert(&mut self, key: TaskKey, report: Report) -> Option<Report> {
         // Reusing the box keeps the reports from scattering over the heap.
         if let Some(old) = self.get_mut(&key) {
-            return Some(core::mem::replace(old, report));
+            return Some(std::mem::replace(old, report));
         }
         self.0.insert(key, Box::new(report));
         None

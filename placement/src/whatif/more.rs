@@ -1,10 +1,6 @@
 //! How many more tasks of a job would be placed.
 
-use alloc::{
-    collections::BTreeSet,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::BTreeSet;
 
 use ledger::{Command, Expect, Share};
 use model::{

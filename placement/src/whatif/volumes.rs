@@ -1,6 +1,6 @@
 //! What a crash would do to data.
 
-use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
+use std::collections::BTreeSet;
 
 use ledger::VolumeRecord;
 use model::{ids::NodeId, util::open_enum::OpenEnum, volume::VolumeKey};

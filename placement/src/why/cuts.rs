@@ -1,11 +1,6 @@
 //! Finds the cheapest reduction of a task's requests with which enough tasks fit.
 
-use alloc::{
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::BTreeSet;
 
 use model::{
     obstacle::{format_amount, resource_name},

@@ -1,7 +1,5 @@
 //! The largest tasks that would be placed now: `covey why --fit`.
 
-use alloc::{string::String, vec::Vec};
-
 use model::{
     job::{Band, eligibility::TAINT},
     preemption::may_preempt,

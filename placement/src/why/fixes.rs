@@ -1,6 +1,6 @@
 //! Finds changes that would help. Each is tried in a forecast.
 
-use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
+use std::collections::BTreeSet;
 
 use ledger::{Command, Expect, UpdateState};
 use model::{

@@ -1,7 +1,5 @@
 //! Fixes for tasks and updates that are waiting because the cell is frozen.
 
-use alloc::{format, vec::Vec};
-
 use model::obstacle::{FrozenStep, Infeasible, Obstacle};
 
 use super::{Fix, fixes::Question};

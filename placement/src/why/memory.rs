@@ -1,7 +1,5 @@
 //! OOM kills at a task's memory limit, and the command that raises the limit.
 
-use alloc::{format, string::String, vec::Vec};
-
 use ledger::{JobRecord, Ledger};
 use model::{
     ids::{JobKey, NodeId},

@@ -1,6 +1,6 @@
 //! A job's place in the queue for room, and the room that is reserved for it.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use std::collections::BTreeSet;
 
 use ledger::Command;
 use model::{

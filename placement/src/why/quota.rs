@@ -1,7 +1,5 @@
 //! Fixes that raise an owner's quota.
 
-use alloc::{format, string::ToString};
-
 use ledger::{Ledger, Quota};
 use model::{
     job::{Job, quantity::format_bytes},

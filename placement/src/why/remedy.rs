@@ -1,12 +1,6 @@
 //! Remedies are the individual changes that make up a fix for waiting tasks. This module has their costs and
 //! commands.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use ledger::Command;
 use model::{
     ids::{JobKey, NodeId},
@@ -52,7 +46,7 @@ impl Remedy {
     pub(super) fn is_like(&self, other: &Remedy) -> bool {
         match (self, other) {
             (Remedy::Stop(..), Remedy::Stop(..)) => self == other,
-            _ => core::mem::discriminant(self) == core::mem::discriminant(other),
+            _ => std::mem::discriminant(self) == std::mem::discriminant(other),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Estimates how many of a job's waiting tasks would fit after some changes. The estimate only selects which
 //! changes are worth a full forecast.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use std::collections::BTreeSet;
 
 use model::{
     capacity::{FreeCapacity, is_reclaimable},

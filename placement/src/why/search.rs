@@ -3,11 +3,10 @@
 //! Sets are examined in order of cost. An estimate (`room`) either adds the limit reductions that a set
 //! needs, or discards the set. The remaining sets are verified in a forecast.
 
-use alloc::{
+use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    vec::Vec,
 };
-use core::cmp::Reverse;
 
 use model::{
     ids::{NodeId, TaskKey, Uid},
@@ -225,7 +224,7 @@ impl<'a> Search<'a> {
         // When thinning the list, keep the highest priority, because it helps if any does.
         let step = above.len().div_ceil(MAX_CHOICES).max(1);
         above.into_iter().rev().step_by(step).chain(production).map(Remedy::Priority).filter(|raise| {
-            let commands = self.question.commands(self.job, core::slice::from_ref(raise));
+            let commands = self.question.commands(self.job, std::slice::from_ref(raise));
             commands.iter().all(|(command, _)| self.question.is_allowed(command))
         })
     }

@@ -1,6 +1,6 @@
 //! Applies entries: dispatches the commands, and handles those that concern the cell itself.
 
-use alloc::{format, string::String, sync::Arc};
+use std::sync::Arc;
 
 use model::{
     error::{ErrorCode, Refusal},

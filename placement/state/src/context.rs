@@ -1,6 +1,6 @@
 //! What a command knows about the entry that it arrived in.
 
-use alloc::sync::Arc;
+use std::sync::Arc;
 
 use model::{
     ids::{NodeId, Principal},

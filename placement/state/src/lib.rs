@@ -6,10 +6,9 @@
 //! rules are in `jobs`, `volumes`, `access` (users, rights and quota), `addons` (secrets, domains, alerts and
 //! backups) and `cell` (members, settings, upgrades and recovery).
 //!
-//! This crate must not know how entries are replicated or where tasks are placed. It is `no_std`, so it has
+//! This crate must not know how entries are replicated or where tasks are placed. It has
 //! no I/O and no clock.
-#![no_std]
-extern crate alloc;
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod access;
 mod addons;
@@ -25,14 +24,11 @@ mod role;
 mod volumes;
 mod wording;
 
-use alloc::{
-    boxed::Box,
+use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    string::String,
+    fmt,
     sync::Arc,
-    vec::Vec,
 };
-use core::fmt;
 
 use model::{
     ceilings::Ceilings,
@@ -217,7 +213,7 @@ pub struct Ledger {
     pub settings: Settings,
     /// Whether a node is or was away and the jobs' spreads have not been restored yet. This lets a new placer
     /// continue rebalancing (PROTOCOL rebalance).
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rebalancing: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze: Option<Freeze>,
@@ -376,7 +372,7 @@ pub enum Command {
         node: NodeId,
         on: bool,
         /// The node is about to leave the cell and gives up its vote.
-        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         leaves: bool,
     },
     /// Starts a drain, or continues one, with a deadline: `within_ms` after the entry's `at_ms`.
@@ -516,18 +512,18 @@ pub enum Command {
         images: BTreeMap<String, String>,
         expect: Expect,
         /// Accept this version even if it was rolled back before.
-        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         again: bool,
         /// Accept this version even if it drops a contract that another job needs.
-        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
     },
     /// Atomically creates or changes several jobs.
     SubmitAll {
         jobs: Vec<Submission>,
-        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         again: bool,
-        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
     },
     /// A user pauses, resumes, approves or rolls back a job's update.
@@ -595,7 +591,7 @@ pub enum Command {
         bytes: u64,
         /// Whether `covey run` is setting the secret from a Compose file before it submits the jobs. A
         /// rollback of those jobs restores the previous value.
-        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         by_run: bool,
     },
     /// Deletes a secret that no job needs.

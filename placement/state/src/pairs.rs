@@ -1,7 +1,5 @@
 //! Serializes a map with non-string keys as a list of pairs.
 
-use alloc::vec::Vec;
-
 use model::util::shared_map::SharedMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

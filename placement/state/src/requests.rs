@@ -1,6 +1,6 @@
 //! Remembers the responses to recent requests, which makes retries idempotent.
 
-use alloc::sync::Arc;
+use std::sync::Arc;
 
 use crate::{Answer, AnsweredRequest, Ledger, RequestStamp};
 

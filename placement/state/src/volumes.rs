@@ -8,13 +8,7 @@
 
 pub mod mirrors;
 
-use alloc::{
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::{
     error::Refusal,
@@ -69,7 +63,7 @@ pub struct VolumeRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set_aside_from: Option<VolumeKey>,
     /// Whether the node may still have the volumes under an earlier name.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub renaming: bool,
     /// The rights of the jobs that have mounted the volumes (see `access::volume_rights`).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]

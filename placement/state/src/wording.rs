@@ -1,10 +1,5 @@
 //! Helpers for the reasons of rejections and their messages.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-};
-
 use model::{error::MAX_REFUSAL_BYTES, ids::Version, util::text::truncate};
 
 /// Copies as much of an unchecked input as a message can show. This bounds the size of stored reasons.

@@ -1,6 +1,6 @@
 //! A sparse bitmap of chunks.
 
-use alloc::collections::BTreeMap;
+use std::collections::BTreeMap;
 
 const WORD_BITS: u64 = u64::BITS as u64;
 

@@ -1,7 +1,5 @@
 //! What the protocol needs from a copy: the disk image, and a small record beside it.
 
-use alloc::{string::String, vec, vec::Vec};
-
 use model::mirror::{Epoch, Progress};
 use serde::{Deserialize, Serialize};
 

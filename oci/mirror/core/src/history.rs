@@ -1,7 +1,5 @@
 //! Which writes of earlier epochs the current copy has (PROTOCOL mirror-divergence).
 
-use alloc::vec::Vec;
-
 use model::mirror::{Epoch, Position};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -5,9 +5,8 @@
 //! [`Response`]s. Both reach their copy through the trait [`Disk`], so that a disk access and the message about
 //! it are one step.
 //!
-//! This crate must not know about files, sockets, threads or clocks. It is `no_std`.
-#![no_std]
-extern crate alloc;
+//! This crate must not know about files, sockets, threads or clocks.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod chunks;
 mod disk;

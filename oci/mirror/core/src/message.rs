@@ -1,7 +1,5 @@
 //! The messages between the two copies. A connection delivers them in order, and loses only its tail.
 
-use alloc::vec::Vec;
-
 use model::mirror::{Epoch, Progress};
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@ mod link;
 mod resync;
 mod types;
 
-use alloc::{collections::VecDeque, format};
+use std::collections::VecDeque;
 
 use model::mirror::{Position, Progress};
 

@@ -2,8 +2,6 @@
 //! name, so code that is unaware of tasks treats it as an unknown user and never as the owner
 //! (PROTOCOL task-principal).
 
-use alloc::{format, string::String};
-
 use sha2::{Digest, Sha256};
 
 use super::{JobKey, Principal, TaskKey, Uid};

@@ -1,7 +1,5 @@
 //! The principal of an API token, written `NAME@OWNER#ID`. No user can have such a name (PROTOCOL api-token).
 
-use alloc::format;
-
 use super::Principal;
 
 /// The parts of an API token's principal.

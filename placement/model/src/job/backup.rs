@@ -1,10 +1,5 @@
 //! When and how the volumes of a job are backed up (docs/backups.md).
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

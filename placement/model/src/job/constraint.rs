@@ -1,11 +1,6 @@
 //! `require` and `prefer`: `arch=x86_64`, `disk != hdd`, `zone in (a,b)`, `kernel>=5.19`.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-use core::{fmt, str::FromStr};
+use std::{fmt, str::FromStr};
 
 use super::{Constraint, Op, name};
 

@@ -1,12 +1,11 @@
 //! Container settings other than image, command, environment and resource limits.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    string::String,
+    fmt,
+    net::Ipv6Addr,
     sync::Arc,
-    vec::Vec,
 };
-use core::{fmt, net::Ipv6Addr};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,7 +25,7 @@ use crate::{
 /// The settings of a container. `Container::default()` leaves them all unset.
 #[serde_with::skip_serializing_none]
 #[serde_with::apply(BTreeMap => #[serde(skip_serializing_if = "BTreeMap::is_empty")])]
-#[serde_with::apply(bool => #[serde(skip_serializing_if = "core::ops::Not::not")])]
+#[serde_with::apply(bool => #[serde(skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Container {
@@ -271,7 +270,7 @@ impl Io {
 }
 
 /// A mount in the container.
-#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "core::ops::Not::not")])]
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volume {
     /// Mount point, an absolute path.
@@ -359,7 +358,7 @@ impl NfsShare {
             && !path.contains(char::is_control);
         is_valid.then(|| NfsShare {
             server: server.into(),
-            export: alloc::format!("/{}", parts.join("/")),
+            export: format!("/{}", parts.join("/")),
             options: Vec::new(),
             many_writers: false,
         })
@@ -439,16 +438,16 @@ pub struct Privileges {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,
     /// Run without a user namespace: root in the container is root on the node.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_users: bool,
     /// Let setuid programs such as `sudo` gain privileges, up to those of the container's root.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub new_privileges: bool,
     /// Run without a system call filter.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_seccomp: bool,
     /// Run as the node's root, with all capabilities and devices, and without a system call filter.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub privileged: bool,
     /// The namespaces that the container shares with its node.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]

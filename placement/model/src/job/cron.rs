@@ -1,12 +1,7 @@
 //! Computes a schedule's times from a cron expression and a time zone. The time zone database is compiled
 //! into the binary.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-use core::{ops::RangeInclusive, str::FromStr};
+use std::{ops::RangeInclusive, str::FromStr};
 
 use jiff::{
     Timestamp,
@@ -201,7 +196,7 @@ impl Calendar {
         let mut window_ms = 1_000u64;
         loop {
             let from = until_ms.saturating_sub(window_ms).max(after_ms);
-            let all = core::iter::successors(self.next(from), |ms| self.next(*ms));
+            let all = std::iter::successors(self.next(from), |ms| self.next(*ms));
             let mut times: Vec<u64> = all.take_while(|ms| *ms <= until_ms).collect();
             if times.len() >= count || from == after_ms {
                 return times.split_off(times.len().saturating_sub(count));

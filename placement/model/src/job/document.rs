@@ -24,14 +24,7 @@ mod task;
 mod timing;
 mod update;
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
-use core::ops::RangeInclusive;
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use serde_json::{Map, Value};
 

@@ -3,11 +3,6 @@
 mod names;
 mod table;
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
 use derive_more::Display;
 use ipnet::IpNet;
 use serde_json::Value;
@@ -112,7 +107,7 @@ impl Route {
             Err("write the name without `https://` and without a port")
         } else if name == "localhost" {
             Err("use a name below localhost, such as \"app.localhost\"")
-        } else if name.parse::<core::net::Ipv4Addr>().is_ok() {
+        } else if name.parse::<std::net::Ipv4Addr>().is_ok() {
             Err("use a name such as \"app.internal\", or `publish` a port to serve at an IP address")
         } else if !name.is_ascii() {
             Err("write an international name in Punycode, such as \"xn--bcher-kva.example.org\"")
@@ -131,7 +126,7 @@ impl Route {
     pub fn all_in(document: &Value) -> impl Iterator<Item = Route> {
         let domain = document.get("domain").map(|value| match value {
             Value::Array(items) => items.as_slice(),
-            single => core::slice::from_ref(single),
+            single => std::slice::from_ref(single),
         });
         domain.into_iter().flatten().filter_map(|item| table::route(&Field::root(item)).ok())
     }

@@ -1,7 +1,6 @@
 //! Which nodes a job may run on, judged by their labels and taints.
 
-use alloc::{borrow::Cow, string::String, vec::Vec};
-use core::cmp::Ordering;
+use std::{borrow::Cow, cmp::Ordering};
 
 use crate::{
     image::is_same_value,

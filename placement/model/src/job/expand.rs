@@ -1,10 +1,6 @@
 //! Expansion of `${VAR}` in a task's command and environment.
 
-use alloc::{
-    collections::BTreeMap,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::BTreeMap;
 
 use super::{document::MAX_ARGUMENT_BYTES, name};
 
@@ -94,7 +90,6 @@ fn pieces(text: &str) -> Result<Vec<Piece<'_>>, BadExpansion> {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
-    use alloc::{format, vec};
     use proptest::prelude::*;
 
     fn some() -> BTreeMap<String, String> {

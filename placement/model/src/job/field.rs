@@ -1,12 +1,7 @@
 //! Document values that carry their paths, so that parse errors can point to them.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-use core::{fmt, ops::RangeInclusive};
 use serde_json::Value;
+use std::{fmt, ops::RangeInclusive};
 
 use super::keys::Keys;
 use crate::util::text::nearest;

@@ -1,8 +1,8 @@
 //! The files and secrets that a task gets from the cell (docs/secrets.md).
 
-use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Where a task sees a secret that has neither `path` nor `env`.
 pub const SECRETS_DIRECTORY: &str = "/run/secrets";

@@ -1,6 +1,5 @@
 //! Health checks of a running task. Its node runs them.
 
-use alloc::{string::String, vec::Vec};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

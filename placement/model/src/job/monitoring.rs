@@ -1,7 +1,6 @@
 //! Task metrics (`task.metrics`) and alert rules.
 
-use alloc::{format, string::String, vec::Vec};
-use core::fmt;
+use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

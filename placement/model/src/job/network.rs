@@ -2,12 +2,7 @@
 //!
 //! A task reaches a job if the two share a network, or if the job allows the task's owner or stack.
 
-use alloc::{
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-};
-use core::{fmt, str::FromStr};
+use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -36,7 +31,7 @@ pub struct Group {
     pub stack: Option<String>,
     pub networks: BTreeSet<NetworkName>,
     /// Whether the tasks are cut off from everything outside the cell.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub internal: bool,
 }
 

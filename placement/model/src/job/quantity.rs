@@ -1,10 +1,5 @@
 //! Parses and formats amounts of CPU, bytes and time.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-};
-
 use crate::ids::BadId;
 
 const BYTES: [(&str, u64); 9] = [

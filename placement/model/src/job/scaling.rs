@@ -1,7 +1,5 @@
 //! A count that follows the load of a service: `count = { min, max, … }`.
 
-use alloc::string::String;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,12 +1,6 @@
 //! Series selectors in Prometheus syntax, such as `http_requests_total{code=~"5.."}`. Applications expose
 //! their series in the same syntax, so one parser handles both.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use regex_syntax::ast::parse::Parser;
 
 /// Matches series by their metric and their labels.

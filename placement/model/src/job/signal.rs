@@ -1,7 +1,6 @@
 //! Overload signals of production jobs. When one exceeds its threshold, the node reclaims resources from batch and free
 //! tasks.
 
-use alloc::string::String;
 use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,6 @@
 //! Published ports and start dependencies for the jobs of a stack (docs/compose.md).
 
-use alloc::{format, string::String};
-use core::{fmt, net::Ipv4Addr, str::FromStr};
+use std::{fmt, net::Ipv4Addr, str::FromStr};
 
 use derive_more::Display;
 use schemars::JsonSchema;
@@ -31,7 +30,7 @@ pub enum Condition {
 pub struct Published {
     /// The port on the nodes. In a job, 0 asks the cell to choose one (see `JobRecord::published`).
     pub port: u16,
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub udp: bool,
     /// The node address to listen on, or `None` for all addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]

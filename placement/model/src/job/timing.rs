@@ -1,7 +1,5 @@
 //! When a batch job runs, and for how long (docs/batch.md).
 
-use alloc::string::String;
-
 use super::cron::{Calendar, Cron};
 
 /// The keys that are valid only with a schedule. Scheduled runs do not inherit them.

@@ -1,15 +1,9 @@
 //! How a job gets from one version to the next: the keys `max_unavailable` and `update`. Both belong to the job, not to a
 //! version.
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-use core::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fmt};
 
 use super::{
     DEFAULT_WATCH_MS,
@@ -122,7 +116,7 @@ pub struct Gate {
     /// The threshold, in thousandths.
     pub above: u64,
     /// Whether the threshold and the measured value are percentages.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub percent: bool,
     /// How long the threshold must be exceeded before the task counts as failed, in milliseconds. The
     /// increase of a counter is measured over the same window.

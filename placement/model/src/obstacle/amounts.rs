@@ -1,11 +1,5 @@
 //! Formats resource amounts in human-readable units.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use crate::{
     job::{Job, quantity::format_cpu},
     resources::{CPU, DISK, MEMORY},

@@ -1,6 +1,6 @@
 //! Builds a task's specification from its job.
 
-use alloc::{boxed::Box, collections::BTreeMap, string::String};
+use std::collections::BTreeMap;
 
 use super::{InAlloc, TaskSpec, gang::Attempt};
 use crate::{

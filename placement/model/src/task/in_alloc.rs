@@ -1,6 +1,5 @@
 //! The link from a task to its alloc.
 
-use alloc::string::String;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,5 @@
 //! OOM kills of processes while their task kept running.
 
-use alloc::{format, string::String};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -3,12 +3,6 @@
 //! A node reports a symptom beside the reason for a task's state. Failure records and the ledger keep a copy, so it
 //! outlasts a move and a rollback. A symptom selects advice for users: neither a node nor the placer acts on it.
 
-use alloc::{
-    boxed::Box,
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +20,7 @@ pub struct Symptom {
     /// Describes the failure, without the task's state or the time of its next start.
     pub cause: String,
     /// The task keeps running, and has used up its time to become ready.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub overdue: bool,
 }
 
@@ -89,7 +83,7 @@ impl Symptom {
 
     /// Limits each text to `max_bytes`, and the ports to [`MAX_FOUND_PORTS`].
     pub fn truncate(&mut self, max_bytes: usize) {
-        let shorten = |text: &mut String| *text = truncate(core::mem::take(text), max_bytes);
+        let shorten = |text: &mut String| *text = truncate(std::mem::take(text), max_bytes);
         shorten(&mut self.cause);
         match &mut self.kind {
             SymptomKind::MissingProgram { program, similar } => {

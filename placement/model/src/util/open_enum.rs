@@ -1,7 +1,6 @@
 //! Enums that later versions of covey may extend.
 
-use alloc::string::String;
-use core::fmt;
+use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

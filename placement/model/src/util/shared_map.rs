@@ -5,14 +5,14 @@
 //! may slow down as the ledger grows. Existing crates either need `std` or must compare all entries to find
 //! the changes.
 
-use alloc::{sync::Arc, vec::Vec};
-use core::{
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::{
     cmp::Ordering,
     fmt,
     ops::{Bound, Index, RangeBounds},
     slice,
+    sync::Arc,
 };
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A branch with more children is split. Branches are not merged, but empty ones are removed.
 const MAX_CHILDREN: usize = 32;
@@ -178,10 +178,10 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     /// Inserts a value and returns the previous one, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         if let Some(old) = self.get_mut(&key) {
-            return Some(core::mem::replace(old, value));
+            return Some(std::mem::replace(old, value));
         }
         if let Some(second) = self.0.add(key, value) {
-            let first = core::mem::take(self).0;
+            let first = std::mem::take(self).0;
             self.0 = Branch::of([first, second].map(|half| Arc::new(Node::Branch(half))).into());
         }
         None
@@ -362,6 +362,6 @@ impl<'de, K: Deserialize<'de> + Ord + Clone, V: Deserialize<'de> + Clone> Deseri
     for SharedMap<K, V>
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(alloc::collections::BTreeMap::deserialize(deserializer)?.into_iter().collect())
+        Ok(std::collections::BTreeMap::deserialize(deserializer)?.into_iter().collect())
     }
 }

@@ -1,13 +1,6 @@
 //! Text helpers for truncating strings, formatting numbers and suggesting similar words.
 
-use alloc::{
-    borrow::ToOwned,
-    format,
-    string::{String, ToString},
-    vec,
-    vec::Vec,
-};
-use core::borrow::Borrow;
+use std::borrow::Borrow;
 
 /// Truncates a text to `most` bytes, with `…` at the end.
 pub fn truncate(mut text: String, most: usize) -> String {

@@ -1,6 +1,6 @@
 //! Finds nodes for all tasks of a gang, or for none.
 
-use alloc::{sync::Arc, vec::Vec};
+use std::sync::Arc;
 
 use model::obstacle::{Infeasible, Obstacle};
 

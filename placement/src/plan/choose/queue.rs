@@ -1,7 +1,6 @@
 //! The order in which waiting tasks choose their nodes (PROTOCOL fair-share).
 
-use alloc::vec::Vec;
-use core::{cmp::Reverse, ops::Range};
+use std::{cmp::Reverse, ops::Range};
 
 use model::{
     ids::Uid,
@@ -40,7 +39,7 @@ pub(super) struct Waiting {
 impl Waiting {
     /// The ranges that get no node if the first index gets none.
     pub(super) fn ranges(&self, now: &JobProgress<'_>) -> Vec<Range<u32>> {
-        if self.is_gang { now.missing.clone() } else { core::iter::once(self.indexes.clone()).collect() }
+        if self.is_gang { now.missing.clone() } else { std::iter::once(self.indexes.clone()).collect() }
     }
 }
 

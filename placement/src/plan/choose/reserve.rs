@@ -4,7 +4,7 @@
 //! The nodes are chosen anew in each plan. A node with reserved room only gets emptier, so the reservation moves
 //! only to a node that is at least as close to having room.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use std::collections::BTreeSet;
 
 use model::obstacle::{Infeasible, Obstacle};
 
@@ -31,7 +31,7 @@ pub(super) struct Reservations {
 impl Reservations {
     pub(super) fn end(&mut self, table: &mut Table) {
         self.candidates.clear();
-        core::mem::take(&mut self.rows).into_iter().for_each(|row| table.end_reservations(row));
+        std::mem::take(&mut self.rows).into_iter().for_each(|row| table.end_reservations(row));
     }
 }
 
@@ -54,7 +54,7 @@ impl<'a> Chooser<'_, 'a> {
 
     /// Reserves room for the first candidate of each queue for which waiting can help.
     pub(super) fn reserve_for_candidates(&mut self) {
-        for waiting in core::mem::take(&mut self.reservations.candidates) {
+        for waiting in std::mem::take(&mut self.reservations.candidates) {
             if self.reservations.served == Some(waiting.queue) {
                 continue;
             }

@@ -1,7 +1,5 @@
 //! Places the jobs in `depends_on` first. A task cannot start without them, so it must not hold room that they need.
 
-use alloc::format;
-
 use model::{
     ids::JobKey,
     job::stack::Condition,
@@ -61,7 +59,7 @@ pub(in crate::plan) fn make_room(jobs: &mut [JobProgress<'_>], plan: &mut Plan) 
             && !obstacle.reason.is_permanent()
     };
     for now in jobs {
-        for copy in core::mem::take(&mut now.before_dependencies).into_iter().filter(Copy::is_connected) {
+        for copy in std::mem::take(&mut now.before_dependencies).into_iter().filter(Copy::is_connected) {
             let key = copy.report.key;
             let lacks_room = |job: &&DesiredJob| {
                 plan.pending

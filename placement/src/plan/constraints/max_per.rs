@@ -1,11 +1,9 @@
 //! Enforces `max_per`, the maximum number of a job's tasks per value of a label. An index counts wherever it
 //! has a live copy or an offer, so the limit also holds while tasks move.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    vec,
-    vec::Vec,
 };
 
 use crate::plan::directory::Locations;

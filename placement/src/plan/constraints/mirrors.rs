@@ -1,6 +1,6 @@
 //! Keeps tasks on the primary of their mirrored volumes, and other tasks out of the room that mirrors need.
 
-use alloc::{collections::BTreeSet, format, string::String};
+use std::collections::BTreeSet;
 
 use model::{
     ids::{NodeId, TaskKey},

@@ -1,7 +1,5 @@
 //! Keeps sidecars on the node of their main task, which is index 0 of the job in `sidecar_of`.
 
-use alloc::string::String;
-
 use model::{
     ids::JobKey,
     job::container::SharedNamespace,

@@ -2,11 +2,6 @@
 //! unheard nodes (PROTOCOL singleton-lease, unheard-nodes). Whether it may start is decided when its node
 //! requests the lease.
 
-use alloc::{
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use model::{
     ids::NodeId,
     obstacle::{Infeasible, Obstacle},

@@ -1,7 +1,6 @@
 //! Applies volume affinity to the indexes of a job. An alloc goes where the data of its tasks is.
 
-use alloc::{collections::BTreeSet, string::ToString, vec::Vec};
-use core::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 use model::{
     ids::{JobKey, NodeId},

@@ -1,7 +1,7 @@
 //! Recognizes a failure that follows a job from node to node, such as a request that crashes every replica.
 //! Avoiding each of those nodes would gather all of the job's tasks on the last one.
 
-use alloc::{collections::BTreeSet, format};
+use std::collections::BTreeSet;
 
 use model::{ids::NodeId, node::FailureRecord, obstacle::Infeasible};
 

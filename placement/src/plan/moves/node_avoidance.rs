@@ -1,8 +1,6 @@
 //! A task that failed repeatedly on its node is tried on another one. The node stores a record of it for a while and
 //! includes it in its reports. Until the record expires, other nodes are preferred for the job.
 
-use alloc::{format, string::String};
-
 use model::{change::Change, node::FailureRecord, obstacle::Infeasible};
 
 use crate::{intent::DesiredJob, plan::copies::Copy, view::NodeView};

@@ -2,8 +2,7 @@
 //!
 //! Lower bands need no move: production's requests ignore them, and the node evicts them when it needs their memory.
 
-use alloc::{collections::BTreeSet, format, vec::Vec};
-use core::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use model::{
     job::{Job, Kind, container::Source},
@@ -60,7 +59,7 @@ pub(crate) fn could_leave(now: &JobProgress<'_>, copy: &Copy<'_>) -> bool {
 pub(crate) fn relieve(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut Plan) {
     let mut candidates = Vec::new();
     for (at, now) in jobs.iter_mut().enumerate() {
-        candidates.extend(core::mem::take(&mut now.on_full_nodes).into_iter().map(|copy| (at, copy)));
+        candidates.extend(std::mem::take(&mut now.on_full_nodes).into_iter().map(|copy| (at, copy)));
     }
     candidates.sort_by_key(|(_, Copy { report, .. })| {
         (!is_short(report), report.priority, Reverse(Size::of(&report.request).memory_bytes))

@@ -3,8 +3,7 @@
 //! A task moves only if the spread gets strictly better (PROTOCOL rebalance): the target must be less crowded
 //! than the task's own node would be without it. Rebalancing therefore always terminates.
 
-use alloc::{format, vec::Vec};
-use core::cmp::Reverse;
+use std::cmp::Reverse;
 
 use model::job::{Job, Kind, eligibility::satisfies};
 

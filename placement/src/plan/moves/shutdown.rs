@@ -3,8 +3,6 @@
 //! The node stops all its containers by itself, and keeps their records. The placer takes away only the tasks that can run
 //! elsewhere. All others start again on the same node after the boot.
 
-use alloc::format;
-
 use model::job::Kind;
 
 use crate::{
@@ -29,7 +27,7 @@ pub(crate) fn may_move(wanted: &DesiredJob, copy: &Copy<'_>) -> bool {
 /// Stops the copies that have a place on another node. The disruption limit does not apply, because they are
 /// down anyway.
 pub(crate) fn evacuate(now: &mut JobProgress<'_>, nodes: &mut Nodes, plan: &mut Plan) {
-    let copies = core::mem::take(&mut now.evacuating);
+    let copies = std::mem::take(&mut now.evacuating);
     if !now.cell.knows_copies(now.wanted) {
         return;
     }

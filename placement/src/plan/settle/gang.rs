@@ -3,13 +3,10 @@
 //! The decisions follow from the ledger and the nodes' reports, so a new placer can take over at any step. The
 //! search for nodes gets either all indexes of a gang or none.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
-    vec::Vec,
+    ops::Range,
 };
-use core::ops::Range;
 
 use ledger::{GangEnd, UpdateStep};
 use model::{
@@ -351,7 +348,7 @@ fn queue_all_or_none(now: &mut JobProgress<'_>, all: &[Range<u32>], plan: &mut P
     all.iter().for_each(|indexes| missing::add(now, indexes, plan));
     let Some(held) = plan.pending.ranges_of(uid).next().map(|(indexes, _)| indexes.start) else { return };
     let pending = waiting(format!("it starts together with task {held}, which has to wait"));
-    for indexes in core::mem::take(&mut now.missing) {
+    for indexes in std::mem::take(&mut now.missing) {
         plan.pending.insert(uid, indexes, pending.clone());
     }
 }

@@ -1,8 +1,7 @@
 //! Updates copies in place if they need no restart. All are updated at once, because this interrupts nothing.
 //! If a node lacks the capacity for the update, its copy is replaced like any other outdated one.
 
-use alloc::vec::Vec;
-use core::cmp::Reverse;
+use std::cmp::Reverse;
 
 use model::{
     job::eligibility::{ROLE, WORKER},
@@ -23,7 +22,7 @@ pub(crate) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
         // reported yet.
         let may = now.cell.knows_copies(now.wanted);
         let priority = now.wanted.job.as_ref().map_or(0, |job| job.priority);
-        let copies = core::mem::take(&mut now.update).into_iter().filter(|copy| may && copy.is_connected());
+        let copies = std::mem::take(&mut now.update).into_iter().filter(|copy| may && copy.is_connected());
         queue.extend(copies.map(|copy| (Reverse(priority), at, copy.report.key.index, copy)));
     }
     queue.sort_unstable_by_key(|(priority, at, index, _)| (*priority, *at, *index));

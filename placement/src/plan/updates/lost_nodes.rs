@@ -1,6 +1,6 @@
 //! The nodes whose loss counts against an update (PROTOCOL crashed-machines).
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::Update;
 use model::{

@@ -1,12 +1,7 @@
 //! Previews what a change to a job would do to each of its tasks, using the planner's own rules. Nothing is
 //! carried out.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     change::Change,

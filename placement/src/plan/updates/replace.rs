@@ -2,8 +2,7 @@
 //! unless its successor fits on some node. Copies that fail repeatedly move if another node has enough free
 //! capacity.
 
-use alloc::{format, sync::Arc, vec::Vec};
-use core::cmp::Reverse;
+use std::{cmp::Reverse, sync::Arc};
 
 use model::{
     change::Change,
@@ -38,7 +37,7 @@ pub(crate) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
     // count on those places, and be stopped with nowhere to go.
     for at in &order {
         let now = &mut budgets.open[*at];
-        for copy in core::mem::take(&mut now.stopping) {
+        for copy in std::mem::take(&mut now.stopping) {
             // If the successor fits nowhere, there is nothing to reserve. A later plan reports the obstacles
             // once the copy has ended.
             let _ = reserve_for_successor(now, &copy, Target::HereFirst, nodes);
@@ -52,15 +51,15 @@ pub(crate) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
         // (PROTOCOL wait-for-reports).
         let may_start = now.cell.knows_copies(now.wanted);
         let may_leave = |copy: &&Copy<'_>| may_start && copy.is_connected();
-        let mut outdated = core::mem::take(&mut now.outdated);
-        let restart = core::mem::take(&mut now.restart);
+        let mut outdated = std::mem::take(&mut now.outdated);
+        let restart = std::mem::take(&mut now.restart);
         // Copies past a drain deadline go first, so that they count against the limit for the others.
         outdated.sort_by_key(|copy| !copy.node.is_overdue(now.cell.view.wall_ms));
         for copy in outdated.iter().filter(may_leave) {
             replace_copy(now, copy, nodes, plan);
         }
         // These copies are not healthy anyway, so the limit does not apply.
-        for copy in core::mem::take(&mut now.failing).iter().filter(may_leave) {
+        for copy in std::mem::take(&mut now.failing).iter().filter(may_leave) {
             let key = copy.report.key;
             let generation = copy.report.generation;
             let if_down = true;
@@ -93,7 +92,7 @@ fn replace_allocs(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, p
     {
         return;
     }
-    let mut outdated = core::mem::take(&mut now.outdated);
+    let mut outdated = std::mem::take(&mut now.outdated);
     let wall_ms = now.cell.view.wall_ms;
     outdated.sort_by_key(|copy| !copy.node.is_overdue(wall_ms));
     for alloc in outdated.iter().filter(|copy| copy.is_connected()) {

@@ -2,7 +2,7 @@
 //! ready (docs/protocol.md, Successors). A bad version therefore takes nothing down, and a job with a single
 //! task drops no requests.
 
-use alloc::{boxed::Box, sync::Arc};
+use std::sync::Arc;
 
 use ledger::UpdateState;
 use model::{

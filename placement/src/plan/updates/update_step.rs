@@ -4,13 +4,7 @@
 //! Failures are checked first, then the clock, then the stage. Each update proposes at most one ledger entry
 //! at a time, and its next step is computed once that entry is applied.
 
-use alloc::{
-    boxed::Box,
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::ToString,
-    vec::Vec,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{StuckTask, Update, UpdateCause, UpdateState, UpdateStep};
 use model::{

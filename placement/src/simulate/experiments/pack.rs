@@ -1,7 +1,5 @@
 //! Packs a workload into as few machines as possible, with or without reclamation.
 
-use alloc::{format, vec, vec::Vec};
-
 use model::{ids::Generation, job::Job, node::PredictedUsage, resources::Resources};
 
 use super::workload::{ReservedTask, Workload};

@@ -1,7 +1,5 @@
 #![allow(clippy::unwrap_used)]
 
-use alloc::vec::Vec;
-
 use model::{job::Band, resources::Resources};
 
 use super::{

@@ -1,7 +1,6 @@
 //! Derives the experiments' cells from the traces.
 
-use alloc::{string::String, vec::Vec};
-use core::cmp::Reverse;
+use std::cmp::Reverse;
 
 use model::{
     job::Band,

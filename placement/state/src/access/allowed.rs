@@ -1,6 +1,6 @@
 //! A job's `allow` may only name owners that exist. Otherwise a typo would admit whoever gets that name later.
 
-use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
+use std::collections::BTreeSet;
 
 use model::{
     error::Refusal,

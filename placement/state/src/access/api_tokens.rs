@@ -1,6 +1,6 @@
 //! API tokens: reusable credentials with which a program acts for one owner (PROTOCOL api-token).
 
-use alloc::{collections::BTreeSet, format, string::String};
+use std::collections::BTreeSet;
 
 use model::{
     error::Refusal,

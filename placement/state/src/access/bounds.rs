@@ -1,7 +1,7 @@
 //! Bounds limit each owner's share of the ledger, which every node holds in memory. Like quotas, they reject
 //! only growth.
 
-use alloc::{format, string::String, sync::Arc};
+use std::sync::Arc;
 
 use model::{
     ceilings::{CeilingName, Ceilings},

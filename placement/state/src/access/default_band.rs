@@ -3,7 +3,7 @@
 //! The choice is written into the document before it is proposed, so a stored job never changes its band when rights or quotas
 //! change. Nothing is written if the parser's default is already right.
 
-use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
+use std::collections::BTreeMap;
 
 use model::{
     ids::{JobKey, Principal},

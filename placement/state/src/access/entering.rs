@@ -4,12 +4,7 @@
 //! To enter a job is to reach its containers, or to decide what they run or read. Commands of the ledger are
 //! checked by `authorize_entered_jobs`, and other calls by [`Ledger::authorize_entry`].
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     error::Refusal,

@@ -1,11 +1,6 @@
 //! Rights beyond those of a role. An admin grants them by name.
 
-use alloc::{
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::BTreeSet;
 
 use model::{
     error::Refusal,

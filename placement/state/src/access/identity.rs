@@ -1,6 +1,6 @@
 //! The rights of tasks with an identity (PROTOCOL task-principal).
 
-use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
+use std::collections::BTreeSet;
 
 use model::{
     error::{ErrorCode, Refusal},

@@ -1,11 +1,8 @@
 //! Tells an owner from an earlier user or team of the same name, so that a name carries no ownership by accident.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
     sync::Arc,
-    vec::Vec,
 };
 
 use model::ids::{JobKey, Principal, Uid};

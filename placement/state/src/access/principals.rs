@@ -4,14 +4,7 @@
 //! token, counts its use and records the new node or principal, so a join whose response was lost can be
 //! retried and counts once.
 
-use alloc::{
-    boxed::Box,
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::{
     error::Refusal,
@@ -64,7 +57,7 @@ pub struct TokenRecord {
     /// The principal who created the token.
     pub by: Option<Principal>,
     /// Whether the token only grants access to metrics. Such a token has zero `uses`.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_for_metrics: bool,
     /// Set for an API token, which also has zero `uses`.
     pub api: Option<Box<ApiToken>>,

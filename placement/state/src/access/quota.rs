@@ -6,12 +6,9 @@
 //! quota. Only growth is checked: a quota that shrinks or expires stops nothing, and an owner who is over
 //! quota can still scale down or roll back.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
     sync::Arc,
-    vec::Vec,
 };
 
 use model::{
@@ -46,7 +43,7 @@ pub struct Quota {
     /// When the quota expires, in milliseconds since 1970. No growth is admitted after that.
     pub until_ms: Option<u64>,
     /// Whether an admin set the quota even though it overcommits the cell.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forced: bool,
     pub set_ms: u64,
     pub by: Option<Principal>,
@@ -86,7 +83,7 @@ pub struct NewQuota {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_ms: Option<u64>,
     /// Set the quota even if it overcommits the cell.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
     /// The total capacity of all nodes. The placer supplies it, because the ledger does not store it.
     pub capacity: Resources,
@@ -413,7 +410,7 @@ pub(crate) enum QuotaReason {
         wants: u64,
         expired: bool,
         /// Whether the demand includes the initial request of a job that has not been measured.
-        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_estimate: bool,
     },
     FreeBand,

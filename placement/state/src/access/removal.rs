@@ -1,11 +1,5 @@
 //! Removes users, teams, logins and tokens.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use model::{
     error::Refusal,
     ids::{JobKey, NodeId, Principal},

@@ -1,11 +1,6 @@
 //! Authorization: which commands a principal may propose, and whose jobs they may change or read.
 
-use alloc::{
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::{
     error::Refusal,

@@ -1,7 +1,6 @@
 //! Keeps an API token within its stack (PROTOCOL stack-limit). The checks pass for every other principal.
 
-use alloc::{collections::BTreeSet, format, string::String};
-use core::fmt::Display;
+use std::{collections::BTreeSet, fmt::Display};
 
 use model::{
     error::Refusal,

@@ -3,7 +3,7 @@
 //! A team gets its id with its first job, and keeps it until an admin removes the team or gives its name to a user.
 //! Having no jobs or no members does not end a team, because that would cut it off from its backups.
 
-use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::ids::Principal;
 use schemars::JsonSchema;

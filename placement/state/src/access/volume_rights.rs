@@ -1,7 +1,7 @@
 //! Volumes outlive their jobs, so each volume remembers the rights of the jobs that have mounted it. Otherwise a
 //! teammate could read what a removed privileged job has written, or plant code for its next submission.
 
-use alloc::{collections::BTreeSet, format, vec::Vec};
+use std::collections::BTreeSet;
 
 use model::{
     error::Refusal,

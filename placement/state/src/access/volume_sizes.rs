@@ -1,6 +1,6 @@
 //! The `size` of named volumes counts against the quota of `disk`, must fit the owner's ceiling, and can only grow.
 
-use alloc::collections::BTreeMap;
+use std::collections::BTreeMap;
 
 use model::{
     ids::JobKey,

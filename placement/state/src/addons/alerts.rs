@@ -3,12 +3,9 @@
 
 pub(crate) mod rules;
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
     sync::Arc,
-    vec::Vec,
 };
 
 use model::{

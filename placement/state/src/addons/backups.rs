@@ -1,7 +1,5 @@
 //! The cell's store for backups, and the schedule of its snapshots (docs/backups.md).
 
-use alloc::string::String;
-
 use model::{
     error::Refusal,
     job::backup::{BackupSchedule, MAX_KEPT_BACKUPS},

@@ -3,14 +3,7 @@
 //! The jobs alone determine who owns a domain. Certificates belong to the cell, and owners never see their
 //! keys.
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
-use core::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use model::{
     error::Refusal,
@@ -152,7 +145,7 @@ pub struct Order {
 pub struct OrderFailure {
     pub text: String,
     /// Whether the ACME server failed to get the cell's challenge response at this domain.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leads_elsewhere: bool,
 }
 

@@ -4,8 +4,6 @@
 //! `covey run` sets the secrets of a Compose file first, and submits its jobs afterwards. The first entry keeps the replaced value, and the
 //! second one records which versions of jobs have come with the new value.
 
-use alloc::vec::Vec;
-
 use model::ids::{JobKey, Uid, Version};
 use serde::{Deserialize, Serialize};
 

@@ -1,12 +1,6 @@
 //! Secrets. The ledger stores only their ciphertext (PROTOCOL sealed-secrets).
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     error::Refusal,
@@ -63,7 +57,7 @@ pub struct SecretRecord {
     pub bytes: u64,
     pub sealed: Sealed,
     /// Whether the value comes from a Compose file, which `covey run` can read again.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub by_run: bool,
     /// The values that a rollback can restore, oldest first. `covey secret set` deletes them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -1,7 +1,7 @@
 //! Keeps the times in the ledger usable when the cell's time jumps (PROTOCOL time-set-back, running-time). All times
 //! are in milliseconds since 1970.
 
-use alloc::{sync::Arc, vec::Vec};
+use std::sync::Arc;
 
 use model::ids::JobKey;
 use schemars::JsonSchema;

@@ -3,7 +3,7 @@
 //!
 //! The ledger records these requests in each job, so that any placer can tell a new task from a lost one.
 
-use alloc::{sync::Arc, vec::Vec};
+use std::sync::Arc;
 
 use model::{
     error::Refusal,
@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The valid durations of a timed freeze: one second to one year.
-const LENGTH_RANGE_MS: core::ops::RangeInclusive<u64> = 1_000..=366 * 24 * 3_600_000;
+const LENGTH_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=366 * 24 * 3_600_000;
 
 /// An active freeze. Times are milliseconds since 1970.
 #[serde_with::skip_serializing_none]

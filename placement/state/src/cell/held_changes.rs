@@ -5,13 +5,7 @@
 //! The node finds them by a three-way comparison of its own state, the recovered state, and the digests of
 //! their common ancestor.
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     error::Refusal,

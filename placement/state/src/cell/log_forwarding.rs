@@ -1,7 +1,5 @@
 //! Where the nodes send the logs of their tasks.
 
-use alloc::string::String;
-
 use model::error::Refusal;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,6 @@
 //! Assigns blocks of task addresses to nodes, and records the keys with which nodes encrypt their traffic.
 
-use alloc::{collections::BTreeSet, string::String, vec::Vec};
-use core::net::Ipv4Addr;
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use model::{
     error::Refusal,
@@ -71,7 +70,7 @@ impl Ledger {
     /// Records how a node can be reached.
     pub(crate) fn record_reach(&mut self, node: NodeId, reach: &Reach) -> Result<Answer, Rejection> {
         let own = &mut self.roster.get_mut(&node).ok_or_else(|| no_node(node))?.network;
-        let before = core::mem::replace(&mut own.reach, reach.bounded());
+        let before = std::mem::replace(&mut own.reach, reach.bounded());
         Ok(Answer::done(before != own.reach))
     }
 
@@ -259,7 +258,7 @@ impl NetworkReason {
             ),
             Self::Overlap { range, route, node, free } => {
                 let hint = match free {
-                    Some(free) => alloc::format!("{free} is free on all nodes"),
+                    Some(free) => format!("{free} is free on all nodes"),
                     None => "remove that route, or choose another range".into(),
                 };
                 Refusal::conflict(format_args!("{range} overlaps the route {route} of {node}"), &hint)

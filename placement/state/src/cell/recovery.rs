@@ -2,11 +2,9 @@
 //! (PROTOCOL held-tasks, forget-after-commit, unique-recovery, newest-ledger, give-way, unheard-nodes,
 //! spare-authority). The `held` module handles changes that the copy lacked.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    string::String,
     sync::Arc,
-    vec::Vec,
 };
 
 use model::{

@@ -6,13 +6,9 @@
 mod key_changes;
 mod plan;
 
-use alloc::{
-    boxed::Box,
+use std::{
     collections::{BTreeMap, BTreeSet},
-    format,
-    string::{String, ToString},
     sync::Arc,
-    vec::Vec,
 };
 
 use model::{

@@ -1,6 +1,6 @@
 //! The roster: the members of the cell and their labels.
 
-use alloc::{collections::BTreeMap, format, string::String};
+use std::collections::BTreeMap;
 
 use model::{error::Refusal, ids::NodeId, job::name};
 use serde::{Deserialize, Serialize};
@@ -38,12 +38,12 @@ pub struct Member {
     /// Last known address, `IP:PORT`.
     pub addr: Option<String>,
     /// Whether the node is draining: its tasks move to other nodes, and it gets no new ones.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
     /// Tasks that have not moved by this time are stopped. Milliseconds since 1970.
     pub drain_deadline_ms: Option<u64>,
     /// Whether the node is about to leave the cell or become a worker, and so must not vote.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
     /// Set for a worker, and `None` for a full node.
     pub worker: Option<Worker>,
@@ -163,7 +163,7 @@ impl Ledger {
             let bad_key = key.is_empty() || key.contains(|c: char| c.is_whitespace() || c == '=');
             let is_role = key == model::job::eligibility::ROLE && member.worker.is_some();
             let bad_address = key == model::node::PUBLIC_ADDRESS_LABEL
-                && value.as_deref().is_some_and(|text| text.parse::<core::net::Ipv4Addr>().is_err());
+                && value.as_deref().is_some_and(|text| text.parse::<std::net::Ipv4Addr>().is_err());
             if bad_address {
                 return Err(RosterReason::BadPublicAddress.into());
             }
@@ -186,7 +186,7 @@ impl Ledger {
 }
 
 fn check_address(addr: &str) -> Result<(), Rejection> {
-    match addr.parse::<core::net::SocketAddr>() {
+    match addr.parse::<std::net::SocketAddr>() {
         Ok(_) => Ok(()),
         Err(_) => Err(RosterReason::BadAddress { addr: excerpt(addr) }.into()),
     }

@@ -1,12 +1,7 @@
 //! Rotation replaces the cell's certificate authority while the cell runs (PROTOCOL rotation-stages,
 //! key-outside-ledger, old-credentials, reseal). The ledger never contains either authority's private key.
 
-use alloc::{
-    collections::BTreeSet,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::{
     error::Refusal,
@@ -23,7 +18,7 @@ use crate::{
 
 /// The valid range of `Rotation::grace_ms`. Connected users need a moment to get new certificates, and a
 /// node's certificate is only guaranteed to last three more days.
-const GRACE_RANGE_MS: core::ops::RangeInclusive<u64> = 1_000..=48 * 3_600_000;
+const GRACE_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=48 * 3_600_000;
 
 /// Everything that a node needs to know about the latest rotation.
 #[serde_with::apply(BTreeSet => #[serde(default, skip_serializing_if = "BTreeSet::is_empty")])]

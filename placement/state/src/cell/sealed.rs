@@ -1,7 +1,7 @@
 //! Finds and replaces every `Sealed` value in the ledger, so that a rotation can reseal them
 //! (PROTOCOL reseal).
 
-use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
+use std::{collections::BTreeMap, sync::Arc};
 
 use model::ids::CellId;
 

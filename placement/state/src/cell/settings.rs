@@ -1,6 +1,6 @@
 //! Settings of the cell.
 
-use alloc::{string::String, sync::Arc};
+use std::sync::Arc;
 
 use model::{error::Refusal, network::Ipv4Net};
 use schemars::JsonSchema;
@@ -11,7 +11,7 @@ use crate::{AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Rejec
 
 /// The valid range of `lost_after_ms`. Shorter values would move tasks after every network glitch, and longer
 /// ones are probably typos.
-const LOST_AFTER_RANGE_MS: core::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
+const LOST_AFTER_RANGE_MS: std::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
 /// With a shorter `recover_after_ms`, an election or an agent restart could trigger a recovery.
 const MIN_RECOVER_AFTER_MS: u64 = 5_000;
 

@@ -2,13 +2,11 @@
 //! turn it is. This lets a new placer continue an upgrade, and ensures that no node runs a binary merely
 //! because another node asks it to (PROTOCOL upgrade-turn).
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    string::String,
+    fmt,
     sync::Arc,
-    vec::Vec,
 };
-use core::fmt;
 
 use model::{
     error::Refusal,
@@ -223,7 +221,7 @@ impl Ledger {
                 upgrade.state = if failure.is_some() { UpgradeState::Failed } else { UpgradeState::Done };
                 upgrade.reason = failure.clone();
                 if let Some(UpgradeFailure::NodeFailed { why, .. }) = &mut upgrade.reason {
-                    *why = truncate(core::mem::take(why), MAX_REASON_BYTES);
+                    *why = truncate(std::mem::take(why), MAX_REASON_BYTES);
                 }
             }
             (UpgradeStep::Abort, UpgradeState::Running | UpgradeState::Failed) => {
@@ -273,7 +271,6 @@ impl UpgradeReason {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use alloc::{format, string::ToString};
 
     use super::*;
 

@@ -3,11 +3,9 @@
 
 mod part;
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    string::{String, ToString},
     sync::Arc,
-    vec::Vec,
 };
 
 use model::{

@@ -1,12 +1,6 @@
 //! Checks at submission that jobs fit into their alloc sets. The planner does not rely on it: a set may be stopped later.
 
-use alloc::{
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::{
     change::growth,

@@ -3,7 +3,7 @@
 //! The count is stored beside the document. The placer can therefore change it without a new version or revision, and
 //! a submission does not reset it.
 
-use core::ops::RangeInclusive;
+use std::ops::RangeInclusive;
 
 use model::{
     ids::{JobKey, Uid},
@@ -29,7 +29,7 @@ pub struct Autoscale {
 pub struct CurrentCount {
     pub count: u32,
     /// Whether `covey scale` has fixed the count. It may then be outside the range.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pinned: bool,
     /// Set if the placer has chosen this count since the job was last submitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]

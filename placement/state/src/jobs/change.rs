@@ -1,12 +1,6 @@
 //! Commands that change jobs.
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     error::{ErrorCode, Refusal},

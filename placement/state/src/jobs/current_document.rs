@@ -1,16 +1,15 @@
 //! The current document of a job, together with the result of parsing it.
 
-use alloc::{boxed::Box, sync::Arc};
-use core::{
+use std::{
     fmt,
     ops::{Deref, DerefMut},
+    sync::{Arc, OnceLock},
 };
 
 use model::job::{
     DocumentError, Job,
     document::{expands_when_parsed, set_count, with_job_settings},
 };
-use once_cell::race::OnceBox;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -33,14 +32,14 @@ struct Shared {
 }
 
 /// The result of parsing a document, which all forms of that document share.
-pub(super) type ParsedJob = Arc<OnceBox<Arc<Job>>>;
+pub(super) type ParsedJob = Arc<OnceLock<Arc<Job>>>;
 
 impl CurrentDocument {
     /// Creates a document that reuses `job`, if the caller has already parsed the JSON.
     pub fn with_job(json: Value, job: Option<Arc<Job>>) -> CurrentDocument {
         let document = CurrentDocument::from(json);
         if let Some(job) = job.filter(|job| !expands_when_parsed(&document, job)) {
-            document.0.job.get_or_init(|| Box::new(job));
+            document.0.job.get_or_init(|| job);
         }
         document
     }
@@ -77,7 +76,7 @@ impl CurrentDocument {
         if expands_when_parsed(self, &job) {
             return Ok(job);
         }
-        Ok(self.0.job.get_or_init(|| Box::new(job)).clone())
+        Ok(self.0.job.get_or_init(|| job).clone())
     }
 
     /// Whether both documents describe the same job, however they are written.
@@ -139,7 +138,6 @@ impl fmt::Debug for CurrentDocument {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use alloc::vec::Vec;
 
     use model::ids::JobKey;
     use serde_json::json;

@@ -1,8 +1,6 @@
 //! The attempts of a gang. Each attempt ends with one entry, which decides for all members
 //! (PROTOCOL gang-attempts).
 
-use alloc::{boxed::Box, format, string::String};
-
 use derive_more::Display;
 use model::task::{Cause, Exit};
 use schemars::JsonSchema;

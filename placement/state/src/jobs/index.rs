@@ -3,8 +3,7 @@
 //!
 //! Code that changes jobs does not need to notify the index, which detects the changes whenever it is used.
 
-use alloc::{collections::BTreeMap, string::String, sync::Arc};
-use core::{cmp::Reverse, fmt};
+use std::{cmp::Reverse, collections::BTreeMap, fmt, sync::Arc};
 
 use model::{
     ids::{JobKey, Uid},
@@ -60,7 +59,7 @@ impl JobIndex {
     }
 
     fn update(&mut self, jobs: &SharedMap<JobKey, Arc<JobRecord>>) {
-        let before = core::mem::replace(&mut self.jobs, jobs.clone());
+        let before = std::mem::replace(&mut self.jobs, jobs.clone());
         let changes = jobs.changes_since(&before);
         // Removals first: another job may have taken over the uid.
         for (key, old, _) in &changes {

@@ -3,7 +3,7 @@
 //!
 //! Expiry times are not stored, because only the placer's clock determines them.
 
-use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
+use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     error::Refusal,

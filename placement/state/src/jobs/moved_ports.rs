@@ -3,7 +3,7 @@
 //! `publish` and `domain` belong to the job, whereas ports belong to a version. During an update and after a
 //! rollback, they can therefore target a port that the old tasks do not have.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use std::collections::BTreeSet;
 
 use model::job::{Job, domain::Route};
 

@@ -1,6 +1,6 @@
 //! Records the configuration and arguments from which a job's document was rendered.
 
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

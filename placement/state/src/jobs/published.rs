@@ -1,13 +1,11 @@
 //! A published port belongs to one job of the cell (PROTOCOL published-ports). If a job names no port, the
 //! ledger chooses one.
 
-use alloc::{
+use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    format,
-    string::{String, ToString},
-    vec::Vec,
+    ops::RangeInclusive,
 };
-use core::{cmp::Reverse, ops::RangeInclusive};
 
 use model::{
     error::Refusal,

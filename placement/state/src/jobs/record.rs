@@ -4,12 +4,9 @@
 //! machine needs nothing more. It therefore computes the same result on a build that considers a stored
 //! document invalid, for example because the document has keys from a later version.
 
-use alloc::{
-    boxed::Box,
+use std::{
     collections::{BTreeMap, BTreeSet},
-    string::{String, ToString},
     sync::Arc,
-    vec::Vec,
 };
 
 use model::{
@@ -44,7 +41,7 @@ pub struct JobRecord {
     /// The update that is open, or the last one.
     pub update: Option<Update>,
     /// Whether the job is new and is waiting for the jobs in its `after`.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub queued: bool,
     /// What users have requested for this job during the current freeze.
     pub asked: Option<Box<Asked>>,
@@ -56,7 +53,7 @@ pub struct JobRecord {
     /// Stopped by `covey stop JOB`.
     pub stopped: bool,
     /// Stopped by `covey run --prune`, so the job does not start with its stack.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pruned: bool,
     /// Indexes that were stopped by `covey stop JOB/I`.
     #[serde(default)]
@@ -123,7 +120,7 @@ pub struct VersionRecord {
     pub images: BTreeMap<String, String>,
     /// Whether one of the version's tasks became ready and its update, if any, completed. Later updates can
     /// roll back to such a version.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passed: bool,
     /// Why the version was rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -288,7 +285,7 @@ impl JobRecord {
     pub fn failure_text(&self) -> Option<String> {
         let done = self.first_failure()?;
         let failure = self.failure.as_ref().map(ToString::to_string);
-        Some(failure.unwrap_or_else(|| alloc::format!("index {}: {}", done.index, done.exit)))
+        Some(failure.unwrap_or_else(|| format!("index {}: {}", done.index, done.exit)))
     }
 
     /// Records the completion of an index. Only the first one counts. Returns false if nothing changed.
@@ -359,7 +356,7 @@ pub struct Asked {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub indexes: BTreeSet<u32>,
     /// Whether the job may start, and its update may proceed or roll back.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub update: bool,
 }
 

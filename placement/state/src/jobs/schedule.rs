@@ -2,8 +2,7 @@
 //! time zone database (`placement::timed`). Each of its steps names the state from which it was computed, so
 //! it takes effect at most once.
 
-use alloc::{boxed::Box, collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
-use core::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use derive_more::Display;
 use model::{
@@ -179,7 +178,7 @@ impl ScheduleState {
             // This can move backwards, which repairs the damage from a placer with a wrong clock.
             self.until_ms = now_ms;
         }
-        core::mem::replace(&mut self.paused, paused) != paused
+        std::mem::replace(&mut self.paused, paused) != paused
     }
 }
 

@@ -1,7 +1,7 @@
 //! Stores a version's document as text. A job keeps up to 20 versions, whose JSON is rarely read and would
 //! take ten times the memory as a tree of values.
 
-use alloc::{string::ToString, sync::Arc};
+use std::sync::Arc;
 
 use derive_more::Display;
 use model::job::{DocumentError, Job, document::memory_bytes};

@@ -1,12 +1,9 @@
 //! Submits several jobs atomically. They start in the order that `after` defines, and jobs that `after`
 //! connects roll back together (PROTOCOL joint-rollback).
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    format,
-    string::{String, ToString},
     sync::Arc,
-    vec::Vec,
 };
 
 use model::{
@@ -147,7 +144,7 @@ impl Ledger {
             edges.push(others.into_iter().map(number).collect());
         }
         for (start, job) in keys.iter().enumerate().take(count) {
-            let mut seen = alloc::vec![false; keys.len()];
+            let mut seen = vec![false; keys.len()];
             let mut next = Vec::from([start]);
             while let Some(from) = next.pop() {
                 for &to in &edges[from] {
@@ -165,7 +162,7 @@ impl Ledger {
                         }
                         .into());
                     }
-                    if !core::mem::replace(&mut seen[to], true) {
+                    if !std::mem::replace(&mut seen[to], true) {
                         next.push(to);
                     }
                 }

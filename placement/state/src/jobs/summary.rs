@@ -2,12 +2,11 @@
 //! for detecting repeated submissions. Shrinking happens while entries are applied and uses their timestamps,
 //! so all voters compute the same result.
 
-use alloc::{
+use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    string::{String, ToString},
     sync::Arc,
 };
-use core::cmp::Reverse;
 
 use model::{error::Refusal, ids::JobKey, image::has_same_images, util::text::hex};
 use schemars::JsonSchema;

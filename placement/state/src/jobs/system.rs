@@ -1,10 +1,7 @@
 //! The nodes of a system job. The placer keeps the list up to date (`plan::system`). To everything else the job is a service whose
 //! indexes are the positions in that list.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::ids::{JobKey, NodeId};
 use schemars::JsonSchema;

@@ -8,15 +8,11 @@ mod cause;
 mod deadlines;
 pub(crate) mod verbs;
 
-use alloc::{
-    boxed::Box,
+use std::{
     collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
+    mem::take,
     sync::Arc,
-    vec::Vec,
 };
-use core::mem::take;
 
 use model::{
     error::Refusal,
@@ -327,7 +323,7 @@ impl JobRecord {
     /// Marks a version as passed, and returns whether that is a change.
     fn mark_passed(&mut self, version: Version) -> bool {
         let record = self.versions.iter_mut().find(|record| record.version == version);
-        record.is_some_and(|record| !core::mem::replace(&mut record.passed, true))
+        record.is_some_and(|record| !std::mem::replace(&mut record.passed, true))
     }
 
     /// Rolls all tasks back to the old version, even if the update has completed. Job-level settings keep

@@ -7,7 +7,7 @@
 mod steps;
 mod submission;
 
-use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
+use std::{collections::BTreeMap, sync::Arc};
 
 pub use mirror_core::{History, Pair, PairChange};
 use model::{
@@ -49,7 +49,7 @@ pub struct Mirror {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub move_to: Option<NodeId>,
     /// Whether the primary must unmount, so that the secondary can take over (PROTOCOL mirror-handover).
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub handing_over: bool,
     /// A copy that has not reached this position lacks acknowledged writes (PROTOCOL mirror-position).
     #[serde(default, skip_serializing_if = "model::is_default")]
@@ -60,7 +60,7 @@ pub struct Mirror {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<Verified>,
     /// Whether this was a copy of another mirror, which lacks some of its writes (PROTOCOL mirror-divergence).
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_diverged: bool,
 }
 
@@ -179,7 +179,7 @@ impl Mirror {
 
     /// Replaces the pair, and updates the fields that depend on it.
     fn set_pair(&mut self, pair: Pair, now_ms: u64) {
-        let old = core::mem::replace(&mut self.pair, pair);
+        let old = std::mem::replace(&mut self.pair, pair);
         let since_ms = self.out_of_sync_since_ms.unwrap_or(now_ms);
         // Each copy that is not the primary keeps its own age, whichever role it gets.
         self.former.extend(old.secondary.map(|node| (node, since_ms)));

@@ -1,7 +1,6 @@
 //! A flush is done when both disks have synced, which they do in parallel.
 
-use alloc::collections::VecDeque;
-use core::mem;
+use std::{collections::VecDeque, mem};
 
 use model::mirror::Position;
 

@@ -1,7 +1,6 @@
 //! The connection to the secondary: responses, flow control and timeouts.
 
-use alloc::collections::VecDeque;
-use core::{mem, ops::Range};
+use std::{collections::VecDeque, mem, ops::Range};
 
 use model::{ids::NodeId, mirror::Position};
 

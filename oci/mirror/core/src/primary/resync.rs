@@ -3,7 +3,7 @@
 //! Digests and chunks travel in the same ordered stream as writes. Both sides therefore look at a chunk after
 //! the same writes, and the file system never has to pause.
 
-use core::{mem, ops::Range};
+use std::{mem, ops::Range};
 
 use model::mirror::Position;
 

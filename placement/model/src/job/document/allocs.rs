@@ -1,7 +1,5 @@
 //! Validates the documents of alloc sets and of the jobs that run in them.
 
-use alloc::string::String;
-
 use super::MAX_ITEMS;
 use crate::job::{
     Job, Kind, Template,

@@ -1,7 +1,5 @@
 //! Reads `[backup]` and `before_backup`.
 
-use alloc::string::ToString;
-
 use super::{duration, task::command};
 use crate::job::{
     Job,

@@ -1,11 +1,6 @@
 //! Parses the keys of `[task]` that configure the container.
 
-use alloc::{
-    collections::BTreeMap,
-    string::{String, ToString},
-    vec::Vec,
-};
-use core::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use super::{
     DAY_MS, MAX_MEMORY, bytes, duration,
@@ -412,7 +407,7 @@ fn ulimits(f: &Field<'_>) -> Result<BTreeMap<String, Ulimit>, DocumentError> {
     let mut out = BTreeMap::new();
     for (name, item) in f.entries("a table such as { nofile = 4096 }", 64)? {
         if !ULIMITS.split(' ').any(|known| known == name) {
-            return Err(item.key_error("is not a resource limit", &alloc::format!("use one of: {ULIMITS}")));
+            return Err(item.key_error("is not a resource limit", &format!("use one of: {ULIMITS}")));
         }
         out.insert(name.to_string(), ulimit(&item)?);
     }

@@ -1,7 +1,7 @@
 //! Limits for submissions whose cost is far above their size: parts that are copied for each override or task, or slow to parse.
 
-use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 use super::{DocumentError, Field, Job, text_bytes};
 

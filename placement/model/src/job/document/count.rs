@@ -1,7 +1,5 @@
 //! Parses `count`, `gang` and `parallelism`, which decide how many tasks of a job run.
 
-use alloc::format;
-
 use super::{DAY_MS, MAX_COUNT, MAX_JOB_TASKS, duration, update::selector};
 use crate::{
     job::{

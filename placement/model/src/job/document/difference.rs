@@ -1,12 +1,7 @@
 //! Describes the differences between two versions of a document for users.
 
-use alloc::{
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 use crate::{job::Job, util::text::truncate};
 

@@ -52,7 +52,6 @@ pub(super) fn check_files(files: &Field<'_>) -> Result<(), DocumentError> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use alloc::string::ToString;
     use serde_json::json;
 
     use super::*;

@@ -1,10 +1,7 @@
 //! Reads the key `identity` (docs/automation.md).
 
-use alloc::{
-    collections::BTreeSet,
-    string::{String, ToString},
-};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 use crate::job::field::{DocumentError, Table};
 

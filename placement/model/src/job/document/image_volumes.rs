@@ -4,12 +4,7 @@
 //! the task is replaced. The volumes are added to the document before the ledger stores it, so the rest of covey treats
 //! them like volumes that the user has written.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
-    vec::Vec,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -172,7 +167,6 @@ fn is_transient(path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use alloc::vec;
 
     use super::*;
     use crate::job::document::merge;

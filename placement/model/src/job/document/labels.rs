@@ -1,6 +1,6 @@
 //! The keys of a job that concern labels: those of nodes, and its own.
 
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use std::collections::BTreeMap;
 
 use super::{MAX_ITEMS, MAX_SPREAD_LABELS, unique};
 use crate::job::{

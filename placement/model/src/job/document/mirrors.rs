@@ -1,7 +1,5 @@
 //! Parses the `copies` of a volume, and rejects jobs that could not fail over.
 
-use alloc::vec::Vec;
-
 use crate::job::{
     Job, Kind, Template,
     eligibility::{ROLE, satisfies},

@@ -1,11 +1,5 @@
 //! Parses `task.metrics`, the rules of alerts, and the file of `covey cell alert set`.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use serde_json::Value;
 
 use super::{

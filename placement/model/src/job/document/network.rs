@@ -1,10 +1,6 @@
 //! Parses the keys of the network policy: `networks`, `internal` and `allow`.
 
-use alloc::{
-    collections::BTreeSet,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::BTreeSet;
 
 use crate::job::{
     Job,

@@ -1,11 +1,5 @@
 //! Parses a volume that is an NFS share (docs/volumes.md).
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use crate::job::{
     container::NfsShare,
     field::{DocumentError, Field, Table},

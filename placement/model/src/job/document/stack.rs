@@ -1,13 +1,7 @@
 //! Parses the keys that support Compose files: `stack`, `aliases`, `publish`, `depends_on`, and some keys of
 //! `[task]`.
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-use core::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use super::{MAX_AFTER, label, task::arguments, unique};
 use crate::job::{

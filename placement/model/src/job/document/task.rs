@@ -4,12 +4,6 @@ pub(super) mod consistency;
 pub(super) mod files;
 pub(super) mod health;
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use super::{DAY_MS, MAX_ITEMS, MAX_MEMORY, bytes, container, duration, unique, within};
 use crate::{
     job::{

@@ -1,7 +1,5 @@
 //! Reads the schedule and the deadline of a batch job.
 
-use alloc::{format, string::ToString, vec::Vec};
-
 use super::{DAY_MS, duration};
 use crate::job::{
     Job, Kind, expand,

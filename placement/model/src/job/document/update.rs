@@ -1,11 +1,5 @@
 //! Parses `max_unavailable` and the table `update`.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use super::{
     DAY_MS, MAX_COUNT, duration,
     monitoring::{METRICS_HINT, own_endpoint},

@@ -1,7 +1,5 @@
 //! Wildcards, internal names, and the certificates that each kind of name can have.
 
-use alloc::format;
-
 use super::{Route, Tls};
 use crate::job::field::{DocumentError, Field};
 

@@ -1,7 +1,6 @@
 //! Reads one route, in its one-line form or as a table.
 
-use alloc::{format, string::String, vec::Vec};
-use core::net::IpAddr;
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 

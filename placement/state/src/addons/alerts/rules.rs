@@ -1,11 +1,6 @@
 //! Alert rules, which are built in, set with `covey cell alert set`, or defined in job files.
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::collections::BTreeMap;
 
 use model::{
     error::Refusal,

@@ -3,8 +3,6 @@
 //! A restored job takes the defaults of this version, and loses the keys that this version has removed. The plan of the restore lists
 //! both, so that nobody is surprised. Whoever removes a key of job files or changes its default adds a row to [`KEY_CHANGES`].
 
-use alloc::vec::Vec;
-
 use model::{ids::JobKey, version::major};
 use serde_json::Value;
 

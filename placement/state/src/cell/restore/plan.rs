@@ -1,7 +1,5 @@
 //! Compares a snapshot with the present ledger.
 
-use alloc::{boxed::Box, vec::Vec};
-
 use model::{
     error::Refusal,
     ids::JobKey,

@@ -1,7 +1,7 @@
 //! The part of the ledger that a worker gets (PROTOCOL need-to-know). It is built from an allowlist, so new
 //! ledger fields are excluded by default.
 
-use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::{
     ids::{JobKey, NodeId, Principal},

@@ -1,12 +1,6 @@
 //! Why an update was halted or rolled back. The ledger stores the cause, and the node that shows it chooses the words.
 
-use alloc::{
-    boxed::Box,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-use core::fmt;
+use std::fmt;
 
 use model::{job::quantity::format_duration, task::symptom::Symptom, util::text::truncate};
 use schemars::JsonSchema;
@@ -82,7 +76,7 @@ impl UpdateCause {
         | Self::ProxyGateFailed { why: quote }
         | Self::Legacy(quote) = &mut cause
         {
-            *quote = truncate(core::mem::take(quote), MAX_REASON_BYTES);
+            *quote = truncate(std::mem::take(quote), MAX_REASON_BYTES);
         }
         if let Self::TaskFailed { symptom: Some(symptom), .. }
         | Self::NoProgress { task: Some(StuckTask { symptom: Some(symptom), .. }), .. } = &mut cause

@@ -1,7 +1,7 @@
 //! User commands for updates: pause, resume, promote, abort and roll back. They always take precedence over
 //! concurrent steps of the placer.
 
-use alloc::{collections::BTreeSet, format, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::{
     error::Refusal,

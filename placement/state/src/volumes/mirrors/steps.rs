@@ -1,6 +1,6 @@
 //! Applies the steps of mirrors.
 
-use alloc::{format, string::String, sync::Arc};
+use std::sync::Arc;
 
 use model::{
     error::Refusal,
@@ -161,7 +161,7 @@ impl Ledger {
         mirror.set_pair(pair, at.ms);
         mirror.former.retain(|node, _| self.roster.contains_key(node));
         if pair.in_sync {
-            self.discard_copies(mirror.id, core::mem::take(&mut mirror.former).into_keys());
+            self.discard_copies(mirror.id, std::mem::take(&mut mirror.former).into_keys());
         }
         mirror
     }

@@ -1,6 +1,6 @@
 //! Checks submitted jobs against the mirrors in the ledger, and against the jobs that share their volumes.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     ids::JobKey,

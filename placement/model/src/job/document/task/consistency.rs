@@ -1,11 +1,5 @@
 //! Checks that the keys of a task agree with each other.
 
-use alloc::{
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
-
 use crate::{
     job::{
         Health, Probe, Template,

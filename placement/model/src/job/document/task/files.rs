@@ -1,12 +1,9 @@
 //! Parses the keys `files` and `secrets` of a task.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
-    format,
-    string::{String, ToString},
-    vec::Vec,
+    ops::Bound::{Included, Unbounded},
 };
-use core::ops::Bound::{Included, Unbounded};
 
 use super::command;
 use crate::job::{
@@ -192,7 +189,7 @@ fn pieces(f: &Field<'_>) -> Result<Vec<Piece>, DocumentError> {
             None => text.extend(["${", part]),
             // `$${…}` stands for `${…}`.
             Some(_) if text.ends_with('$') => text.extend(["{", part]),
-            Some(piece) => pieces.extend([Piece::Text(core::mem::replace(&mut text, rest.into())), piece]),
+            Some(piece) => pieces.extend([Piece::Text(std::mem::replace(&mut text, rest.into())), piece]),
         }
     }
     pieces.push(Piece::Text(text));

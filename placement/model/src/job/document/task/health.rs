@@ -1,7 +1,5 @@
 //! Parses health checks.
 
-use alloc::string::{String, ToString};
-
 use super::command;
 use crate::job::document::{DAY_MS, duration};
 use crate::job::{
@@ -43,7 +41,7 @@ pub(in crate::job::document) fn validate_image_check(f: &Field<'_>) -> Result<()
     if !f.value.is_object() {
         return Err(f.error("must be true, false or a table such as { interval = \"5s\" }", None));
     }
-    with_timing(Probe::Command { command: alloc::vec::Vec::new() }, &f.table(&CHECK_TIMING)?).map(drop)
+    with_timing(Probe::Command { command: Vec::new() }, &f.table(&CHECK_TIMING)?).map(drop)
 }
 
 fn with_timing(probe: Probe, table: &Table<'_>) -> Result<Health, DocumentError> {
