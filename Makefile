@@ -201,7 +201,7 @@ experiments: build
 # All tests of the pure cores and the simulations, optimised and with many seeds. Some property tests are also larger when they are
 # optimised. A failure prints its seed; SEED=N runs only that seed.
 SEEDS ?= 2000
-SIM   := cargo nextest run --release --locked --profile long --run-ignored all $(addprefix --package ,model ledger placement gossip agent-core mirror-core simulation)
+SIM   := cargo nextest run --release --locked --profile long --run-ignored all $(addprefix --package ,model ledger placement gossip agent-core mirror-core sim)
 SIM_JOBS    := test(=whole::whole_cell)
 SIM_VOLUMES := test(no_acknowledged_row_is_lost_without_a_report)
 sim:

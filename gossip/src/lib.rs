@@ -5,6 +5,7 @@
 //! token for a certificate. `client` sends requests, and `frame` and `parts` encode the messages on a stream.
 //!
 //! The crate uses the data types of `model`, but must not know what a message causes its receiver to do.
+#![forbid(unsafe_code)]
 
 pub mod client;
 pub mod driver;

@@ -7,6 +7,7 @@
 //! This crate must not know about I/O, clocks, network messages or containers, and it neither logs nor draws
 //! random numbers. Clippy enforces this. Time is an argument and maps are ordered, so the same inputs give
 //! the same result on any machine.
+#![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod feasible;

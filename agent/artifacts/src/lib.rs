@@ -4,6 +4,7 @@
 //! opens the secrets in a snapshot.
 //!
 //! This crate must compile for every system that has a client, and must not know about nodes.
+#![forbid(unsafe_code)]
 
 pub mod binary;
 pub mod checksum;

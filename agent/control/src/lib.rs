@@ -7,6 +7,7 @@
 //!
 //! This crate knows nothing about client connections or request handlers. A volume move, which has to make calls
 //! on a user's behalf, does so through [`backups::moving::UserCalls`].
+#![forbid(unsafe_code)]
 
 pub mod alerts;
 pub mod backups;

@@ -10,6 +10,7 @@
 //!
 //! [`mirrors`] decides what a node does with its copy of a mirrored volume, and [`moves`] how a volume changes
 //! its node. [`cell`] decides which nodes vote, and [`explain`] builds the documents and diagnoses that users read.
+#![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod backoff;

@@ -10,10 +10,9 @@ mod start;
 mod tests;
 
 use ledger::MirrorChange;
-use mirror_core::{Pair, PairChange};
 use model::{
     ids::NodeId,
-    mirror::{CopyReport, CopyState, Epoch, MirrorId, Position, Progress},
+    mirror::{CopyReport, CopyState, Epoch, MirrorId, Pair, PairChange, Position, Progress},
 };
 
 pub use self::{

@@ -10,6 +10,7 @@
 //!   any node, and [`advice`] uses it to recommend limits.
 //! - [`request`] recommends the request of a task whose job file has no limits.
 //! - [`count`] decides how many tasks an autoscaled service needs.
+#![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod advice;

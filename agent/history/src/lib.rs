@@ -9,6 +9,7 @@
 //! - `days` keeps a year of daily sums, and `scan` reads rows for `covey report sql`.
 //! - `handle` runs the directory on its own thread, so that callers do not block on the disk.
 //! - `sampler` turns measurements into rows, and `answer` merges the results of many nodes.
+#![forbid(unsafe_code)]
 
 pub mod answer;
 mod days;

@@ -6,6 +6,7 @@
 //!
 //! [`Images`] is the handle for all of this, and [`registry`] is the client for registries. This crate must
 //! not know about containers or the handlers of requests.
+#![forbid(unsafe_code)]
 
 mod fetch;
 pub mod names;

@@ -16,6 +16,7 @@
 //! - `state::parsed_jobs` keeps the jobs that were parsed for requests until their entries are applied.
 //! - `handle::newer_copy` stops a sole voter that has lost entries.
 //! - `generation` replaces the log when the cell is recovered.
+#![forbid(unsafe_code)]
 
 mod batch;
 mod copy;

@@ -1,8 +1,10 @@
-//! Uses `cargo tree` to enforce the dependency rules in ARCHITECTURE.md.
+//! Asks cargo about the crates, to enforce the dependency rules in ARCHITECTURE.md.
 
 mod cycles;
 
-use std::{env, process::Command};
+use std::{collections::BTreeMap, env, path::Path, process::Command};
+
+use serde_json::Value;
 
 /// Each crate, with the crates that it must not depend on, even transitively.
 const FORBIDDEN: &[(&str, &[&str])] = &[
@@ -82,5 +84,55 @@ fn crates_depend_on_lower_layers_only() {
         for name in forbidden {
             assert!(!names.contains(name), "{package} depends on {name}: see ARCHITECTURE.md");
         }
+    }
+}
+
+/// The top-level folders. A crate may use the crates of its own folder, and those of the folders before it.
+const LAYERS: [&str; 6] = ["placement", "oci", "gossip", "agent", "cli", "test-vms"];
+
+/// The crates of the workspace, as `cargo metadata` describes them.
+fn workspace() -> Vec<Value> {
+    let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let mut metadata = Command::new(cargo);
+    metadata.args(["metadata", "--no-deps", "--offline", "--format-version", "1"]);
+    let output = metadata.current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
+    metadata["packages"].as_array().unwrap().clone()
+}
+
+fn layer_of(path: &Value) -> usize {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
+    let path = Path::new(path.as_str().unwrap()).strip_prefix(root).unwrap();
+    LAYERS.iter().position(|folder| path.starts_with(folder)).unwrap()
+}
+
+#[test]
+fn the_top_level_folders_are_layers() {
+    for package in workspace() {
+        let dependencies = package["dependencies"].as_array().unwrap();
+        for used in dependencies.iter().filter(|used| used["path"].is_string() && used["kind"] != "dev") {
+            assert!(
+                layer_of(&used["path"]) <= layer_of(&package["manifest_path"]),
+                "{} uses {}, which is in a higher layer: see ARCHITECTURE.md",
+                package["name"],
+                used["name"]
+            );
+        }
+    }
+}
+
+#[test]
+fn each_crate_without_unsafe_code_forbids_it() {
+    for package in workspace() {
+        let src = Path::new(package["manifest_path"].as_str().unwrap()).with_file_name("src");
+        let mut files = BTreeMap::new();
+        cycles::read_modules(&src, &src, &mut files);
+        let has = |text: &str| files.values().any(|source| source.contains(text));
+        assert!(
+            has("unsafe ") || has("#![forbid(unsafe_code)]"),
+            "{} has no unsafe code, so it should forbid that",
+            package["name"]
+        );
     }
 }

@@ -8,6 +8,7 @@
 //!   and lose their ledger.
 //! - `whole` adds the rest of the cell. `whole/placer` and `whole/agent` document which code they share with
 //!   the real agent.
+#![forbid(unsafe_code)]
 #![cfg(test)]
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -5,6 +5,7 @@
 //!
 //! This crate must not know what rights users have or how a call is carried out. Rights, users' limits and
 //! the audit log stay in the agent.
+#![forbid(unsafe_code)]
 
 mod admission;
 mod answer;

@@ -5,6 +5,7 @@
 //! fields. A test generates a schema from these types, and rejects changes that would break older nodes.
 //!
 //! This crate is plain data. It must not know how a message is sent or authenticated.
+#![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod backups;

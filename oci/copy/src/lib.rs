@@ -2,6 +2,7 @@
 //!
 //! An archive is not trusted: files are written only below the destination, and never through a symbolic link.
 //! This crate also runs on macOS and Windows, and must not know about containers.
+#![forbid(unsafe_code)]
 
 mod os;
 mod pack;

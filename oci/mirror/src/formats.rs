@@ -3,10 +3,10 @@
 
 use std::{env, fs, io};
 
-use mirror_core::{Baseline, Digest, Greeting, Pair, PairChange, Request, Response, Stored};
+use mirror_core::{Baseline, Digest, Greeting, Request, Response, Stored};
 use model::{
     ids::NodeId,
-    mirror::{Epoch, Position, Progress},
+    mirror::{Epoch, Pair, PairChange, Position, Progress},
 };
 use serde::Serialize;
 

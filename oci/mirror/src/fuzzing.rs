@@ -1,9 +1,12 @@
 //! The fuzz target `mirror`.
 
 use mirror_core::{
-    Action, Disk, DiskError, FlushId, LinkId, Pair, Primary, Secondary, Stored, TICK_MS, VerificationMode,
+    Action, Disk, DiskError, FlushId, LinkId, Primary, Secondary, Stored, TICK_MS, VerificationMode,
 };
-use model::{ids::NodeId, mirror::Progress};
+use model::{
+    ids::NodeId,
+    mirror::{Pair, Progress},
+};
 
 use crate::{
     files,

@@ -6,8 +6,10 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-use mirror_core::{Pair, PairChange};
-use model::{ids::NodeId, mirror::Epoch};
+use model::{
+    ids::NodeId,
+    mirror::{Epoch, Pair, PairChange},
+};
 use serde::{Deserialize, Serialize};
 
 /// The role that a process starts with, and keeps until it ends.

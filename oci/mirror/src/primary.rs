@@ -18,10 +18,9 @@ use std::{
 
 use fuser::{Errno, Notifier, ReplyEmpty};
 use mirror_core::{
-    Action, FlushId, PairChange, PairRequest, Primary, SILENCE_MS, TICK_MS, VerificationMode,
-    VerificationState,
+    Action, FlushId, PairRequest, Primary, SILENCE_MS, TICK_MS, VerificationMode, VerificationState,
 };
-use model::ids::NodeId;
+use model::{ids::NodeId, mirror::PairChange};
 use parking_lot::{Condvar, Mutex};
 
 use self::connection::Connection;

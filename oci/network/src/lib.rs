@@ -17,6 +17,7 @@
 //! Network namespaces are anonymous, and a container's link and route disappear with its namespace.
 //!
 //! All calls block. This crate must not know about images, cells, jobs or tokio.
+#![forbid(unsafe_code)]
 
 mod attach;
 mod connections;

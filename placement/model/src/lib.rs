@@ -6,6 +6,7 @@
 //! that clients receive.
 //!
 //! This crate must not know about the ledger, the planner, I/O or clocks.
+#![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod capacity;

@@ -1,8 +1,16 @@
 //! What nodes report about their copies of mirrored volumes (`copies = 2`).
 
+mod history;
+mod pair;
+
 use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+pub use self::{
+    history::History,
+    pair::{Pair, PairChange},
+};
 
 /// The size of a mirrored volume that has no `size`.
 pub const DEFAULT_VOLUME_BYTES: u64 = 4 << 30;

@@ -5,6 +5,7 @@
 //! `#[ignore = "reason"]`.
 //!
 //! Only tests use this crate, and it must not depend on any other crate of covey.
+#![forbid(unsafe_code)]
 
 use proc_macro::{TokenStream, TokenTree};
 

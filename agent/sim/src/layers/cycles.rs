@@ -82,7 +82,7 @@ fn cycles(mut graph: Graph) -> Graph {
     }
 }
 
-fn read_modules(src: &Path, dir: &Path, files: &mut BTreeMap<String, String>) {
+pub(super) fn read_modules(src: &Path, dir: &Path, files: &mut BTreeMap<String, String>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.strip_prefix(src).unwrap().to_str().unwrap();

@@ -10,7 +10,7 @@ mod types;
 
 use std::collections::VecDeque;
 
-use model::mirror::{Position, Progress};
+use model::mirror::{Pair, PairChange, Position, Progress};
 
 use self::{
     flushes::Flushes,
@@ -27,7 +27,6 @@ pub use self::{
 use crate::{
     disk::{Baseline, Chunked, Disk, DiskError, Stored},
     message::Request,
-    pair::{Pair, PairChange},
 };
 
 /// The state machine of a primary.

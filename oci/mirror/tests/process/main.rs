@@ -13,7 +13,7 @@ use std::{
 };
 
 use mirror::{End, Endpoint};
-use mirror_core::PairChange;
+use model::mirror::PairChange;
 use nix::sys::signal::Signal;
 
 use crate::world::{MIB, World, commit, process_status, run, signal, wait_until};

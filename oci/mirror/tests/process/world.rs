@@ -15,8 +15,10 @@ use std::{
 use mirror::{
     CopyDir, DROP_UNFLUSHED_VARIABLE, Endpoint, Orders, Role, Status, Verification, VerificationMode,
 };
-use mirror_core::{Pair, PairChange};
-use model::ids::NodeId;
+use model::{
+    ids::NodeId,
+    mirror::{Pair, PairChange},
+};
 use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     sched::{CloneFlags, unshare},

@@ -14,8 +14,7 @@ use agent_member::{
 };
 use host::{clock, sync::locked};
 use mirror::{End, Role, Status};
-use mirror_core::PairChange;
-use model::mirror::{CopyReport, CopyState};
+use model::mirror::{CopyReport, CopyState, PairChange};
 use oci::storage::sized_dir::mirrored;
 use tokio::time::sleep;
 

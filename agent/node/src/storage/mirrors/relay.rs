@@ -9,7 +9,7 @@ use std::{
 
 use host::sync::locked;
 use mirror::{Orders, Request, Role};
-use mirror_core::{Pair, PairChange};
+use model::mirror::{Pair, PairChange};
 use oci::bundle::Bundle;
 use tokio::{sync::Notify, time::sleep};
 

@@ -5,11 +5,10 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use agent_core::mirrors::{Admission, admit};
 use ledger::{Command, MirrorChange, MirrorStep};
 use mirror::{CopyDir, VerificationMode};
-use mirror_core::PairChange;
 use model::{
     error::{ErrorCode, Refusal},
     ids::NodeId,
-    mirror::{Epoch, MirrorId, Position},
+    mirror::{Epoch, MirrorId, PairChange, Position},
 };
 use tokio::time::{sleep, timeout};
 use wire::{

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use agent_core::mirrors::Process;
 use mirror_core::{
-    Action, Disk as _, End, FlushId, LinkId, Pair, Primary, Rejection, Request, Response, Secondary,
+    Action, Disk as _, End, FlushId, LinkId, Primary, Rejection, Request, Response, Secondary,
 };
 use model::{
     ids::NodeId,
-    mirror::{MirrorId, Position},
+    mirror::{MirrorId, Pair, Position},
 };
 
 use super::{

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     disk::DiskError,
     message::{LinkId, Request},
-    pair::PairChange,
 };
+use model::mirror::PairChange;
 
 /// The shell's name for a flush of the file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,7 +1,10 @@
 //! The costs, timeouts and rare cases that the simulation does not check. Node 0 starts as the primary.
 
-use mirror_core::{LinkId, PairChange, Primary, SILENCE_MS, STUCK_MS, VerificationMode, VerificationState};
-use model::{ids::NodeId, mirror::Epoch};
+use mirror_core::{LinkId, Primary, SILENCE_MS, STUCK_MS, VerificationMode, VerificationState};
+use model::{
+    ids::NodeId,
+    mirror::{Epoch, PairChange},
+};
 
 use crate::{disk::CHUNK_BLOCKS, world::World};
 

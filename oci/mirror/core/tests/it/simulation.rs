@@ -1,7 +1,10 @@
 //! Random faults and delays. `SEED=N` runs one seed and prints its faults, and `SEEDS=N` runs the first N.
 
-use mirror_core::{Pair, PairChange, PairRequest, Primary, VerificationMode};
-use model::ids::NodeId;
+use mirror_core::{PairRequest, Primary, VerificationMode};
+use model::{
+    ids::NodeId,
+    mirror::{Pair, PairChange},
+};
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{Rng, SeedableRng},

@@ -7,10 +7,13 @@ use std::{
 };
 
 use mirror_core::{
-    Action, Disk, FlushId, LinkId, Pair, PairChange, PairRequest, Primary, Rejection, Request, Response,
-    Secondary, StartError, TICK_MS,
+    Action, Disk, FlushId, LinkId, PairRequest, Primary, Rejection, Request, Response, Secondary, StartError,
+    TICK_MS,
 };
-use model::ids::NodeId;
+use model::{
+    ids::NodeId,
+    mirror::{Pair, PairChange},
+};
 
 use crate::{
     disk::{BLOCK_BYTES, Medium, SimDisk},

@@ -2,6 +2,7 @@
 //!
 //! The command line and the page's editor share this crate. [`parse_text`] reads TOML and JSON, [`stack`] checks converted
 //! Compose files, and [`pasted`] reads the editor's text. The crate is pure: it must not read files or the environment.
+#![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod blame;

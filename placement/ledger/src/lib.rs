@@ -8,6 +8,7 @@
 //!
 //! This crate must not know how entries are replicated or where tasks are placed. It has
 //! no I/O and no clock.
+#![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod access;

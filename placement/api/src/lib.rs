@@ -6,6 +6,7 @@
 //!
 //! This crate is plain data. It must not know how a request is sent or carried out, or what nodes say to each
 //! other.
+#![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod access;

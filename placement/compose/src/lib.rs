@@ -8,6 +8,7 @@
 //! `yaml` and `variables` parse a file into a tree, and `load` merges the trees. `service` converts the keys
 //! of one service, and `stack` handles whatever involves several. `paths` has the rules for host paths that
 //! several services mount.
+#![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod budget;

@@ -1,9 +1,7 @@
 //! The ledger's side of the protocol: which copy is the primary, and whether the secondary may replace it.
 
-use model::{
-    ids::NodeId,
-    mirror::{Epoch, Position},
-};
+use super::{Epoch, Position};
+use crate::ids::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Which writes of earlier epochs the current copy has (PROTOCOL mirror-divergence).
 
-use model::mirror::{Epoch, Position};
+use super::{Epoch, Position};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

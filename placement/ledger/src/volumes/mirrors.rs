@@ -9,7 +9,7 @@ mod submission;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-pub use mirror_core::{History, Pair, PairChange};
+pub use model::mirror::{History, Pair, PairChange};
 use model::{
     ids::NodeId,
     mirror::{Epoch, MirrorId, Position},
