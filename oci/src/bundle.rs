@@ -40,6 +40,7 @@ pub use crate::sys::pidfd::Process;
 pub const VERSION: u32 = 1;
 
 /// What the shim needs besides the runtime spec.
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BundleConfig {
     /// The format version. See [`VERSION`].
@@ -70,10 +71,8 @@ pub struct BundleConfig {
     pub project: Option<u32>,
     /// The container has init processes; its supervisor reports when they are done (see
     /// [`crate::supervisor::main_started_after`]).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub init_processes: bool,
     /// The container has `post_start` hooks (see [`crate::supervisor::post_start_outcome`]).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub post_start_hooks: bool,
 }
 

@@ -51,6 +51,7 @@ const RESET_DELAY_AFTER: Duration = Duration::from_secs(60);
 const S6_OVERLAY: &str = "/package/admin/s6-overlay";
 
 /// The processes to run: the supervisor's second argument, as JSON.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Processes {
     pub main: Vec<String>,
@@ -63,12 +64,9 @@ pub struct Processes {
     /// The grace period for side processes to end, and the timeout of each final process. If the container was told
     /// to stop, all of them share it.
     pub grace_ms: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hooks: Option<Hooks>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub console: Option<Console>,
     /// Set by the shim if any process has its own user.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub main_credentials: Option<Credentials>,
 }
 
@@ -103,6 +101,7 @@ impl Processes {
 }
 
 /// An additional process.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedProcess {
     pub name: String,
@@ -111,13 +110,10 @@ pub struct NamedProcess {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
     /// The working directory, if it is not the container's.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workdir: Option<String>,
     /// `USER[:GROUP]`, if it is not the container's.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// Set by the shim if any process has its own user.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials: Option<Credentials>,
 }
 

@@ -26,6 +26,7 @@ pub struct CopyId {
 }
 
 /// The persistent state of one copy of a task, which survives agent restarts.
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "core::ops::Not::not")])]
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TaskRecord {
@@ -84,11 +85,9 @@ pub struct TaskRecord {
     /// on ports.
     pub awaited_run: Option<u32>,
     /// One of its runs has passed its watch.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub watched: bool,
     /// The machine went down before any run had passed its watch, so the task restarts only after a `Keep`
     /// (PROTOCOL crashed-machines).
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub machine_lost: bool,
     /// Wall time at which a shutdown of the machine began to stop the current run. An exit after that is not the task's own.
     pub shutdown_ms: Option<u64>,

@@ -63,16 +63,15 @@ pub struct Alias {
 }
 
 /// The names of a job.
+#[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobEntry {
     pub owner: String,
     pub name: String,
     /// The job's service address.
     pub address: Ipv4Addr,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskEntry>,
     /// The ready tasks on live nodes.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ready: Vec<ReadyTask>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<Canary>,

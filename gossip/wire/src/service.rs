@@ -17,6 +17,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// What every node knows about a job.
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
 #[serde_with::skip_serializing_none]
 #[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -35,7 +36,6 @@ pub struct Service {
     /// The tasks that nodes have admitted, whether they are ready or not, in ascending order.
     pub members: Vec<Member>,
     /// Whether the job is a gang.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_gang: bool,
     /// While a gang waits to start, the `Attempt::placed` of the attempt that `members` lists completely
     /// (PROTOCOL gang-barrier).
@@ -44,7 +44,6 @@ pub struct Service {
     /// The ready tasks, by index.
     pub endpoints: BTreeMap<u32, Endpoint>,
     /// No task is ready, but one will be soon: connections wait for it for a moment, instead of being refused.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub starting: bool,
     /// Since when no task is ready, in milliseconds since 1970.
     pub unready_since_ms: Option<u64>,
@@ -60,7 +59,6 @@ pub struct Service {
     pub groups: BTreeSet<Group>,
     pub allow: Vec<Allowed>,
     /// Whether tasks of the job use the network of their nodes.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host_network: bool,
     /// If other jobs depend on this one, its progress on the two nodes where it is furthest along.
     pub reached: Vec<Reached>,
@@ -118,18 +116,16 @@ pub struct Member {
 }
 
 /// How the tasks of its stack find a job.
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StackMember {
     pub stack: String,
     pub aliases: Vec<String>,
     /// Whether the job has a single task, which its stack reaches even while it is not ready.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_single: bool,
     /// Whether the single task is being stopped. New connections then wait for its next run.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stopping: bool,
     /// Whether the job has mirrored volumes. New connections then wait out a failover (PROTOCOL unready-fallback).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_mirrored: bool,
     /// Set if the job listens on ports of its own choice in a node's host network. Its names then resolve to
     /// that node's mesh address.

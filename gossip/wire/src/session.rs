@@ -74,6 +74,7 @@ impl ToAgent {
 }
 
 /// What the placer tells an agent to do.
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PlacerCommand {
@@ -85,7 +86,6 @@ pub enum PlacerCommand {
         generation: Generation,
         reason: String,
         /// Only stop the task if it is down, and leave a ready task running (PROTOCOL stop-if-down).
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         if_down: bool,
     },
     /// This is the only copy, so it may start or restart (PROTOCOL keep-before-start).
@@ -103,7 +103,6 @@ pub enum PlacerCommand {
         generation: Generation,
         at: u64,
         /// Only restart the task if it is down, and leave a ready task running (PROTOCOL stop-if-down).
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         if_down: bool,
     },
     /// Update a running copy to a newer version. It keeps its generation and its process.

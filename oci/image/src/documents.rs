@@ -114,6 +114,7 @@ pub(crate) struct RootFs {
 }
 
 /// The `config` object. Docker writes `null` for empty fields.
+#[serde_with::skip_serializing_none]
 #[serde_with::apply(_ => #[serde(deserialize_with = "null_is_empty")])]
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -126,10 +127,8 @@ pub(crate) struct RunConfig {
     pub(crate) exposed_ports: BTreeMap<String, serde_json::Value>,
     pub(crate) volumes: BTreeMap<String, serde_json::Value>,
     pub(crate) labels: BTreeMap<String, String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stop_signal: Option<String>,
     /// Docker's extension. It is not parsed here, so that a malformed one does not make the image unusable.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) healthcheck: Option<serde_json::Value>,
 }
 

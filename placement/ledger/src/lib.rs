@@ -180,6 +180,7 @@ pub struct RequestStamp {
 }
 
 /// The state that results from applying the entries. Clones share their jobs, members and requests.
+#[serde_with::apply(BTreeSet => #[serde(default, skip_serializing_if = "BTreeSet::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Ledger {
     pub cell: Option<Cell>,
@@ -199,7 +200,6 @@ pub struct Ledger {
     pub placer: Option<NodeId>,
     pub roster: SharedMap<NodeId, Member>,
     /// Nodes that were removed. They can never be members again.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed: BTreeSet<NodeId>,
     /// The authority's signature for each removal, in hex. A node accepts its removal only with this proof.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -246,7 +246,6 @@ pub struct Ledger {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub principals: BTreeMap<Principal, PrincipalRecord>,
     /// Users whose access was revoked. Their names stay reserved while they still own anything.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_users: BTreeSet<Principal>,
     /// The owners that are not users, from their first job until they are removed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -346,6 +345,7 @@ pub struct Cell {
 pub type UnknownFields = BTreeMap<String, Value>;
 
 /// The operation of an entry.
+#[serde_with::apply(BTreeSet => #[serde(default, skip_serializing_if = "BTreeSet::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
@@ -434,9 +434,7 @@ pub enum Command {
     /// Grants rights to a user, or revokes them.
     Grant {
         principal: Principal,
-        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         give: BTreeSet<String>,
-        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         take: BTreeSet<String>,
     },
     /// Sets an owner's resource quota in a band.

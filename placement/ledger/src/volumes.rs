@@ -51,16 +51,15 @@ pub struct VolumeCopy {
 }
 
 /// What the ledger knows about the volumes of one task.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
     pub copy: VolumeCopy,
     /// The node's name, so that messages can show it even after the node is removed.
     pub node_name: String,
     /// The stack to which the volumes belong.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
     /// The task from which the volumes were set aside.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set_aside_from: Option<VolumeKey>,
     /// Whether the node may still have the volumes under an earlier name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -69,7 +68,6 @@ pub struct VolumeRecord {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub rights: BTreeSet<String>,
     /// Set if the volumes are in a mirrored disk image. `copy.node` is then its primary.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<Mirror>,
     /// The index of the last entry that changed this record. A change within `mirror` counts only if it
     /// moves the primary.

@@ -45,6 +45,8 @@ pub const HTTPS: &str = "net.https";
 pub const SLOW_NODE: &str = "slow_node";
 
 /// Properties of a node that rarely change while its agent runs.
+#[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeInfo {
     pub id: NodeId,
@@ -65,24 +67,19 @@ pub struct NodeInfo {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, BTreeMap<u32, IndexVolumes>>,
     /// All copies of mirrored volumes on the node.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mirrors: Vec<CopyReport>,
     /// Why the node cannot hold copies of mirrored volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror_obstacle: Option<String>,
     /// Tasks that failed repeatedly on this node, including those that have moved since. Each record expires.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<FailureRecord>,
     /// What the checks of `covey cell doctor` have found on this node. Placement uses only `SLOW_NODE`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<NodeFinding>,
     /// Whether the machine is shutting down, so that the node stops its tasks and accepts no new ones. The
     /// next agent reports without the flag.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shutting_down: bool,
     /// Whether the disk with the data directory has failed, so that the node gives up its work. The next agent
     /// reports without the flag.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_failed: bool,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub network: NodeNetwork,
@@ -141,6 +138,7 @@ impl Severity {
 }
 
 /// A result of a node's self-checks.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeFinding {
     #[serde(default, skip_serializing_if = "Severity::is_problem")]
@@ -152,10 +150,8 @@ pub struct NodeFinding {
     pub hint: String,
     /// The peer that this node cannot reach. The finding applies only while the peer reports to the placer,
     /// except that a `clock` finding applies only while it does not.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<NodeId>,
     /// The tenant who has reached a limit. The hint of such a finding is a command.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
     /// When the finding first appeared, in milliseconds since 1970.
     pub since_ms: u64,

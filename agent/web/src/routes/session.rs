@@ -24,17 +24,15 @@ struct Session {
 }
 
 /// An event of `/v1/stream`. It has `data`, `error` or `end`.
+#[serde_with::skip_serializing_none]
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct PathEvent<'a> {
     /// The path, as it was given.
     pub(crate) of: &'a str,
     /// The value to pass as `after` to resume after this event.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) id: Option<&'a str>,
     /// The route's document, or one of its items.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) data: Option<Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<&'a Refusal>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) end: bool,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::text;
 
 /// The JSON document that `covey report simulate placement` prints.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Packing {
     pub(crate) policy: String,
@@ -21,9 +22,7 @@ pub(crate) struct Packing {
     /// The stranded fraction of the cell's capacity, by resource.
     pub(crate) stranded: BTreeMap<String, f64>,
     /// The smallest number of nodes that the tasks fit on. Set only with `--compact`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) nodes_needed: Option<usize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lower_bound: Option<usize>,
 }
 

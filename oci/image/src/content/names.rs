@@ -54,16 +54,15 @@ pub struct Listing {
 }
 
 /// The on-disk record of a name. Unknown fields are ignored, and new fields must be optional.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Record {
     pub(crate) reference: Reference,
     pub(crate) digest: Digest,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) variants: Option<Variants>,
     /// When the name was set, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub(crate) set_ms: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) made: Option<LocalBuild>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) loaded: bool,

@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The result of submitting a job with `covey run`.
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Submitted {
@@ -17,10 +18,8 @@ pub struct Submitted {
     pub was: Option<u64>,
     pub changed: bool,
     /// The published ports that the cell has chosen for the job, as `[ADDRESS:]PORT:TARGET[/udp]`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub chosen_ports: Vec<String>,
     /// What the user should know about the submission, such as volumes that covey has added.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
 

@@ -55,6 +55,7 @@ pub struct MissingFiles {
 }
 
 /// An image's `EXPOSE`, `VOLUME`, `ENTRYPOINT` and `CMD` declarations.
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImagePorts {
@@ -63,10 +64,8 @@ pub struct ImagePorts {
     pub ports: BTreeSet<u16>,
     /// The directories in which the image stores data.
     pub volumes: BTreeSet<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub entrypoint: Vec<String>,
     /// The default arguments of the entry point.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cmd: Vec<String>,
 }
 

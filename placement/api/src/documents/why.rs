@@ -9,6 +9,7 @@ use super::{List, OpenEnum, task::Condition};
 pub use placement::why::{Fit, Fix};
 
 /// The output of `covey why JOB`: problems with the job's tasks and with reaching the job by name.
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct WhyJob {
@@ -23,13 +24,11 @@ pub struct WhyJob {
     #[schemars(with = "Vec<String>")]
     pub excluded: Option<Vec<String>>,
     /// Why tasks fail, with one item for each cause. Only present for users who may read the job.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub diagnoses: Vec<Diagnosis>,
     /// Why an autoscaled service has its count. Only present for users who may read the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scaling: Option<super::job::ScalingStatus>,
     /// The mirrored volumes of up to 100 tasks, starting with those that need attention.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub mirrors: Vec<super::mirrors::TaskMirror>,
 }
 

@@ -80,16 +80,15 @@ impl TokenRecord {
 }
 
 /// A user or an admin who has logged in.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrincipalRecord {
     /// Distinguishes the user from all others who have had or will have the same name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     pub role: Role,
     /// Time of the first login, milliseconds since 1970.
     pub created_ms: u64,
     /// Who created the token.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Principal>,
     /// The keys with which the principal has logged in, oldest first. Requests with other keys are rejected.
     /// Snapshots omit logins, so a restored principal has none until they log in again.

@@ -35,6 +35,7 @@ pub struct CellNetwork {
 }
 
 /// A member's part of the cell's network.
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberNetwork {
@@ -42,10 +43,8 @@ pub struct MemberNetwork {
     pub mesh_key: String,
     pub blocks: Blocks,
     /// The machine's own routes, which new blocks avoid.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Ipv4Net>,
     /// The machine's own addresses, at which the network policy restricts tasks.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<Ipv4Addr>,
     /// What the node last published about how it can be reached.
     #[serde(skip_serializing_if = "Reach::is_default")]

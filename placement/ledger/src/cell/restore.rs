@@ -37,14 +37,13 @@ pub use self::{
 };
 
 /// One entry of a restore. It is applied atomically, in the order of its fields.
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RestorePart {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cell: Option<RestoredCell>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stop: Vec<JobKey>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<RestoredJob>,
 }
 
@@ -79,6 +78,7 @@ pub struct RestoredUser {
 }
 
 /// A job to restore. The fields other than `submission` apply only if the job is created.
+#[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
 #[serde_with::apply(bool => #[serde(default, skip_serializing_if = "model::is_default")])]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoredJob {
@@ -91,14 +91,11 @@ pub struct RestoredJob {
     /// The number of the job's latest scheduled run.
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub runs: u64,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stopped_indexes: Vec<u32>,
     /// The indexes that had succeeded. They do not run again, because a success is final
     /// (PROTOCOL final-success).
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub succeeded: Vec<u32>,
     /// The published ports that the cell had chosen. The job gets them again if they are free.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub chosen_ports: Vec<Published>,
     /// The count that a service with a range had.
     #[serde(default, skip_serializing_if = "Option::is_none")]

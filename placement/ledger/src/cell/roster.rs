@@ -20,6 +20,7 @@ const MAX_DRAIN_MS: u64 = 366 * 24 * 3_600_000;
 const MAX_PROOF_BYTES: usize = 144;
 
 /// A node in the roster.
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
@@ -38,12 +39,10 @@ pub struct Member {
     /// Last known address, `IP:PORT`.
     pub addr: Option<String>,
     /// Whether the node is draining: its tasks move to other nodes, and it gets no new ones.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
     /// Tasks that have not moved by this time are stopped. Milliseconds since 1970.
     pub drain_deadline_ms: Option<u64>,
     /// Whether the node is about to leave the cell or become a worker, and so must not vote.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
     /// Set for a worker, and `None` for a full node.
     pub worker: Option<Worker>,

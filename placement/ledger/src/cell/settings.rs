@@ -16,6 +16,7 @@ const LOST_AFTER_RANGE_MS: std::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
 const MIN_RECOVER_AFTER_MS: u64 = 5_000;
 
 /// The cell-wide settings that admins can change.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Settings {
@@ -23,7 +24,6 @@ pub struct Settings {
     /// Failures).
     pub lost_after_ms: u64,
     /// The minisign public key with which the binaries of an upgrade must be signed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub release_key: Option<String>,
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub node_loss: NodeLossSettings,
@@ -33,7 +33,6 @@ pub struct Settings {
     pub backups: BackupSettings,
     #[serde(skip_serializing_if = "model::is_default")]
     pub alerts: Arc<AlertSettings>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub log_forwarding: Option<LogForwarding>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]

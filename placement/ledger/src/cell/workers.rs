@@ -55,6 +55,7 @@ pub struct Entrusted {
 }
 
 /// A task that was offered to a worker.
+#[serde_with::apply(BTreeSet => #[serde(default, skip_serializing_if = "BTreeSet::is_empty")])]
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EntrustedTask {
@@ -69,10 +70,8 @@ pub struct EntrustedTask {
     /// The longest lease, if the task is a strict singleton.
     pub lease_ms: Option<u64>,
     /// The names of the owner's secrets that the task needs.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub secrets: BTreeSet<String>,
     /// The images of the task and its volumes, as pairs of a name and the text of a `Pinned`.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub images: BTreeSet<(String, String)>,
     /// The job and index that own the task's named volumes.
     pub volumes: Option<(JobKey, u32)>,

@@ -34,6 +34,8 @@ pub use self::cause::{StuckTask, UpdateCause};
 pub use self::verbs::UpdateVerb;
 
 /// An update that is open, or the last one.
+#[serde_with::apply(BTreeMap => #[serde(default, skip_serializing_if = "BTreeMap::is_empty")])]
+#[serde_with::apply(BTreeSet => #[serde(default, skip_serializing_if = "BTreeSet::is_empty")])]
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Update {
@@ -51,7 +53,6 @@ pub struct Update {
     /// The index whose failure caused the halt or rollback.
     pub failed: Option<u32>,
     /// The indexes that should run the new version.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub released: BTreeSet<u32>,
     /// The current position in the job's stages. Past the last stage, the remaining tasks are updated.
     #[serde(default)]
@@ -65,14 +66,11 @@ pub struct Update {
     pub group: u64,
     /// For each failed task index that a user retried by resuming the update, the ledger index of that
     /// request. Only tasks of the new version restart.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retried: BTreeMap<u32, u64>,
     /// Versions of earlier updates that this one replaced. Their healthy tasks stay until they are released.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub given_up: BTreeSet<Version>,
     /// The nodes that were lost during the watch period of a task of the new version, each with the newest
     /// such copy.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_nodes: BTreeMap<NodeId, Generation>,
     /// How many node losses count against the update. Resuming the update resets the count.
     #[serde(default, skip_serializing_if = "model::is_default")]

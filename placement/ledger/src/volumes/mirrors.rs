@@ -32,6 +32,8 @@ pub const MAX_TENANT_MIRRORS: usize = 32;
 const VERIFICATION_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
 
 /// The disk image that holds the named volumes of one task.
+#[serde_with::skip_serializing_none]
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Mirror {
     pub id: MirrorId,
@@ -39,17 +41,14 @@ pub struct Mirror {
     /// The size that both copies should have. It never decreases.
     pub bytes: u64,
     /// Since when the secondary has been out of sync or missing, in milliseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub out_of_sync_since_ms: Option<u64>,
     /// Replaced secondaries, and since when each has been out of sync. They keep their copies until the new
     /// secondary is in sync.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub former: BTreeMap<NodeId, u64>,
     /// The node that a user wants to become the primary.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub move_to: Option<NodeId>,
     /// Whether the primary must unmount, so that the secondary can take over (PROTOCOL mirror-handover).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub handing_over: bool,
     /// A copy that has not reached this position lacks acknowledged writes (PROTOCOL mirror-position).
     #[serde(default, skip_serializing_if = "model::is_default")]
@@ -57,10 +56,8 @@ pub struct Mirror {
     #[serde(default, skip_serializing_if = "History::is_empty")]
     pub history: History,
     /// The last comparison of the copies that has finished.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<Verified>,
     /// Whether this was a copy of another mirror, which lacks some of its writes (PROTOCOL mirror-divergence).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_diverged: bool,
 }
 

@@ -23,6 +23,8 @@ use crate::{
 };
 
 /// The settings of a container. `Container::default()` leaves them all unset.
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
+#[serde_with::apply(BTreeSet => #[serde(skip_serializing_if = "BTreeSet::is_empty")])]
 #[serde_with::skip_serializing_none]
 #[serde_with::apply(BTreeMap => #[serde(skip_serializing_if = "BTreeMap::is_empty")])]
 #[serde_with::apply(bool => #[serde(skip_serializing_if = "std::ops::Not::not")])]
@@ -36,24 +38,18 @@ pub struct Container {
     #[serde(skip_serializing_if = "crate::is_default")]
     pub network: Network,
     /// The job's `networks` as they are written. Empty stands for the default network.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub networks: BTreeSet<String>,
     /// Whether the task is cut off from everything outside the cell.
     pub internal: bool,
     /// The addresses of DNS servers that replace the node's.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_servers: Vec<String>,
     /// Search domains that replace the node's.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_search: Vec<String>,
     /// Resolver options that replace the node's, such as `ndots:2`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_options: Vec<String>,
     /// Supplementary groups of the user, by name or number.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
     /// Default capabilities that the container does not get, without the `CAP_` prefix, or `ALL`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub drop_capabilities: Vec<String>,
     /// Resource limits of each process, by names such as `nofile`.
     pub ulimits: BTreeMap<String, Ulimit>,
@@ -74,12 +70,10 @@ pub struct Container {
     pub metrics: Option<Arc<Metrics>>,
     /// Maximum disk space for each of the stdout and stderr logs, in bytes.
     pub log_bytes: Option<u64>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Volume>,
     #[serde(skip_serializing_if = "Files::is_empty")]
     pub files: Files,
     /// Processes beside the main one, in the order of the job file.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub processes: Vec<Process>,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub privileges: Privileges,
@@ -109,7 +103,6 @@ pub struct Container {
     /// If set, the task runs beside index 0 of this job, its *main task*. The job has the same owner.
     pub sidecar_of: Option<String>,
     /// The namespaces of the main task that a sidecar joins.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub share: BTreeSet<SharedNamespace>,
     /// The stack whose aliases the task can resolve.
     pub stack: Option<String>,
@@ -270,6 +263,7 @@ impl Io {
 }
 
 /// A mount in the container.
+#[serde_with::skip_serializing_none]
 #[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volume {
@@ -291,10 +285,8 @@ pub struct Volume {
     /// Whether a named volume belongs to the stack, so that all its jobs share one volume with this name.
     pub of_stack: bool,
     /// The directory in a named volume that is mounted instead of the whole volume.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subpath: Option<String>,
     /// The most that a named volume may hold, in bytes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
     /// Whether a named volume has `copies = 2`. That mirrors the task's other named volumes too.
     pub mirrored: bool,
@@ -388,6 +380,7 @@ impl fmt::Display for NfsShare {
 }
 
 /// An additional process of a task.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Process {
     pub name: String,
@@ -397,10 +390,8 @@ pub struct Process {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
     /// `USER[:GROUP]`, by name or number. Defaults to the task's user.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The working directory. Defaults to the task's.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workdir: Option<String>,
 }
 
@@ -428,26 +419,22 @@ pub struct Ulimit {
 }
 
 /// Privileges that containers do not have by default. All but `new_privileges` need a grant.
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
+#[serde_with::apply(bool => #[serde(skip_serializing_if = "std::ops::Not::not")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Privileges {
     /// Capability names in upper case and without the `CAP_` prefix, such as `NET_ADMIN`, or `ALL`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capabilities: Vec<String>,
     /// Devices of the node, each as `SOURCE[:TARGET][:PERMISSIONS]`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,
     /// Run without a user namespace: root in the container is root on the node.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_users: bool,
     /// Let setuid programs such as `sudo` gain privileges, up to those of the container's root.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub new_privileges: bool,
     /// Run without a system call filter.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_seccomp: bool,
     /// Run as the node's root, with all capabilities and devices, and without a system call filter.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub privileged: bool,
     /// The namespaces that the container shares with its node.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
