@@ -6,8 +6,7 @@
 //! rules are in `jobs`, `volumes`, `access` (users, rights and quota), `addons` (secrets, domains, alerts and
 //! backups) and `cell` (members, settings, upgrades and recovery).
 //!
-//! This crate must not know how entries are replicated or where tasks are placed. It has
-//! no I/O and no clock.
+//! This crate must not know how entries are replicated or where tasks are placed. It has no I/O and no clock.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
