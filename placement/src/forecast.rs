@@ -20,7 +20,7 @@ use serde_json::Value;
 use crate::{
     intent::{DesiredJob, Intent},
     plan::{Plan, PlannedStep, Planner},
-    view::View,
+    view::{StepId, View},
 };
 
 pub use self::nodes::carry_out;
@@ -146,8 +146,7 @@ impl Forecast {
 
     /// Commits the entries of a plan, and gives its orders to the nodes. Returns the nodes that have changed.
     fn begin(&mut self, plan: &Plan) -> BTreeSet<NodeId> {
-        let step = |PlannedStep { uid, update, seq, step }| Command::StepUpdate { uid, update, seq, step };
-        let mut commands: Vec<Command> = plan.steps.iter().cloned().map(step).collect();
+        let mut commands: Vec<Command> = plan.steps.iter().cloned().map(PlannedStep::into_command).collect();
         commands
             .extend((!plan.complete.is_empty()).then(|| Command::Complete { done: plan.complete.clone() }));
         if !commands.is_empty() {
@@ -166,6 +165,6 @@ impl Forecast {
         let stage = wanted.job.as_ref().ok()?.update.stages.get(update.stage as usize)?;
         let pauses = update.state == UpdateState::Moving && matches!(stage, Stage::Wait(_) | Stage::Approve);
         let step = UpdateStep::NextStage;
-        pauses.then_some(PlannedStep { uid: wanted.uid(), update: update.id, seq: update.seq, step })
+        pauses.then_some(PlannedStep { uid: wanted.uid(), id: StepId::next_of(update), step })
     }
 }

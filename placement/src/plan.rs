@@ -26,7 +26,7 @@ pub(crate) mod updates;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ledger::{Completion, UpdateStep};
+use ledger::{Command, Completion, UpdateStep};
 use model::{
     ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
     obstacle::Obstacle,
@@ -37,7 +37,7 @@ use model::{
 
 use crate::{
     intent::Intent,
-    view::{OpenOffer, View},
+    view::{OpenOffer, StepId, View},
 };
 
 pub use self::{
@@ -182,19 +182,29 @@ pub struct PlannedUpdate {
     pub added: Resources,
 }
 
-/// Step number `seq` of an update, to be proposed to the ledger.
+/// A step of a job, to be proposed to the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedStep {
     pub uid: Uid,
-    /// The update's id, or 0 if the job has no update.
-    pub update: u64,
-    pub seq: u32,
+    pub id: StepId,
     pub step: UpdateStep,
 }
 
 impl PlannedStep {
-    /// The `update` of a step that ends an attempt of a gang. Its `seq` is the number of the attempt.
-    pub const OF_GANG: u64 = u64::MAX - 1;
+    /// Returns the ledger entry for this step.
+    pub fn into_command(self) -> Command {
+        // The entry has only these two numbers for all kinds of steps. No update has the id 0, or an id or a
+        // `seq` near the maximum, so the ledger cannot mistake another step for that of an update.
+        let (update, seq) = match self.id {
+            StepId::Update { id, seq } => (id, seq),
+            StepId::WithoutUpdate => (0, 0),
+            StepId::Nodes { seq } => (0, seq),
+            StepId::GangAttempt(attempt) => (u64::MAX - 1, attempt),
+            StepId::Served { at } => (at, u32::MAX),
+            StepId::TasksFinished => (u64::MAX, u32::MAX),
+        };
+        Command::StepUpdate { uid: self.uid, update, seq, step: self.step }
+    }
 }
 
 impl Plan {

@@ -109,11 +109,34 @@ pub struct Brake {
     pub applied: u64,
 }
 
-/// A proposed step of an update.
+/// Tells the steps of one job apart, so that the placer does not repeat a step that is on its way to the ledger.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StepId {
+    /// Step number `seq` of the update `id`.
+    Update { id: u64, seq: u32 },
+    /// Starts a job that has no update, or marks its version as passed or replaced.
+    WithoutUpdate,
+    /// Change number `seq` of a system job's nodes.
+    Nodes { seq: u32 },
+    /// Ends this attempt of a gang.
+    GangAttempt(u32),
+    /// Records that the user's request `at`, which was made during a freeze, has been carried out.
+    Served { at: u64 },
+    /// Records finished runs.
+    TasksFinished,
+}
+
+impl StepId {
+    /// Returns the id of the update's next step.
+    pub fn next_of(update: &Update) -> StepId {
+        StepId::Update { id: update.id, seq: update.seq }
+    }
+}
+
+/// A proposed step of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SentStep {
-    pub update: u64,
-    pub seq: u32,
+    pub id: StepId,
     /// When to propose the step again, in monotonic milliseconds. The retry is needed because a lost proposal
     /// cannot be detected.
     pub again_ms: u64,

@@ -43,8 +43,8 @@ use model::{
 };
 use placement::{
     intent::{Intent, Verdict},
-    plan::{Plan, PlannedStep, Planner},
-    view::{NodeStatus, NodeView, ProxyVerdict, View},
+    plan::{Plan, Planner},
+    view::{NodeStatus, NodeView, ProxyVerdict, StepId, View},
 };
 use wire::{FromAgent, SessionId, ToAgent, load::NodeLoad};
 
@@ -394,19 +394,21 @@ impl Active {
         self.view.preempted.retain(|key| self.view.moving.contains_key(key));
         self.view.sent_steps.retain(|uid, sent| {
             let Some(wanted) = intent.by_uid(*uid) else { return false };
-            match wanted.record.open_update() {
-                _ if sent.update == PlannedStep::OF_GANG => {
-                    sent.seq == wanted.record.gang_attempt() && sent.again_ms > now.mono_ms
+            let update = wanted.record.open_update();
+            match sent.id {
+                StepId::Update { .. } => update.map(StepId::next_of) == Some(sent.id),
+                StepId::Nodes { seq } => seq > wanted.record.nodes.seq,
+                StepId::GangAttempt(attempt) => {
+                    attempt == wanted.record.gang_attempt() && sent.again_ms > now.mono_ms
                 }
-                _ if sent.update == 0 && sent.seq > 0 => sent.seq > wanted.record.nodes.seq,
-                Some(update) => (update.id, update.seq) == (sent.update, sent.seq),
-                None => {
-                    // The step that starts a new job has the same numbers as the step that marks its version
+                StepId::Served { .. } | StepId::TasksFinished => false,
+                StepId::WithoutUpdate => {
+                    // The step that starts a new job has the same id as the step that marks its version
                     // as passed, so also compare `queued`.
                     let was_queued = self.ledger.jobs.get(&wanted.key).is_some_and(|was| was.queued);
                     // A job that is started again can be queued with a version that has passed.
                     let is_due = !wanted.passed || wanted.record.queued;
-                    sent.update == 0 && is_due && was_queued == wanted.record.queued
+                    update.is_none() && is_due && was_queued == wanted.record.queued
                 }
             }
         });

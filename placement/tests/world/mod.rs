@@ -13,7 +13,7 @@ use model::{
 use placement::{
     forecast::Forecast,
     intent::Intent,
-    plan::{Plan, PlannedStep, plan},
+    plan::{Plan, plan},
     view::{NodeStatus, NodeView, OpenOffer, View},
     why::{Why, why},
 };
@@ -306,8 +306,8 @@ impl World {
             let generation = self.generation(self.seq);
             self.node(offer.node.0).sent_keeps.insert(offer.key, generation);
         }
-        for PlannedStep { uid, update, seq, step } in plan.steps.clone() {
-            self.entry(Command::StepUpdate { uid, update, seq, step });
+        for step in plan.steps.clone() {
+            self.entry(step.into_command());
         }
         if !plan.complete.is_empty() {
             self.entry(Command::Complete { done: plan.complete.clone() });

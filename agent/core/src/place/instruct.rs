@@ -10,7 +10,7 @@ use model::{
 };
 use placement::{
     intent::Verdict,
-    plan::{Plan, PlannedOffer, PlannedRestart, PlannedStep, PlannedStop, PlannedUpdate, plan},
+    plan::{Plan, PlannedOffer, PlannedRestart, PlannedStop, PlannedUpdate, plan},
     view::{NodeStatus, NodeView, OpenUpdate, SentStep},
 };
 use wire::{Offer, PlacerCommand, TaskMove, ToAgent};
@@ -100,10 +100,10 @@ impl Active {
         for planned in plan.offers {
             self.send_offer(planned, first, now);
         }
-        for PlannedStep { uid, update, seq, step } in plan.steps {
+        for step in plan.steps {
             let again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
-            self.view.sent_steps.insert(uid, SentStep { update, seq, again_ms });
-            self.out.push(PlacerAction::Propose(Command::StepUpdate { uid, update, seq, step }));
+            self.view.sent_steps.insert(step.uid, SentStep { id: step.id, again_ms });
+            self.out.push(PlacerAction::Propose(step.into_command()));
         }
         if !plan.complete.is_empty() {
             for done in &plan.complete {

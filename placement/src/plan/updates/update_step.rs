@@ -33,6 +33,7 @@ use crate::{
         settle::JobProgress,
         system,
     },
+    view::StepId,
 };
 
 /// An update fails once this many nodes were lost soon after a task of the new version started on them. A
@@ -94,21 +95,20 @@ pub(crate) fn update_steps(
     plan: &mut Plan,
 ) {
     for (wanted, nodes) in node_changes.values() {
-        propose(wanted, 0, wanted.record.nodes.seq + 1, UpdateStep::Nodes(nodes.clone()), cell, plan);
+        let id = StepId::Nodes { seq: wanted.record.nodes.seq + 1 };
+        propose(wanted, id, UpdateStep::Nodes(nodes.clone()), cell, plan);
     }
     for now in jobs.iter().filter(|now| !now.finished.is_empty()) {
         if !node_changes.contains_key(&now.wanted.uid()) {
             let runs = now.finished.iter().copied().take(MAX_RUNS_PER_STEP).collect();
-            // These numbers cannot collide with any other step.
-            propose(now.wanted, u64::MAX, u32::MAX, UpdateStep::TasksFinished { runs }, cell, plan);
+            propose(now.wanted, StepId::TasksFinished, UpdateStep::TasksFinished { runs }, cell, plan);
         }
     }
     for now in jobs {
         if let Some(step) = &now.gang_step {
             propose(
                 now.wanted,
-                PlannedStep::OF_GANG,
-                now.wanted.record.gang_attempt(),
+                StepId::GangAttempt(now.wanted.record.gang_attempt()),
                 step.clone(),
                 cell,
                 plan,
@@ -125,21 +125,26 @@ pub(crate) fn update_steps(
     {
         let (Ok(job), false) = (&wanted.job, node_changes.contains_key(&wanted.uid())) else { continue };
         if let Some(at) = freeze::served(cell, wanted, locations) {
-            // These numbers cannot collide with a step of an update.
-            propose(wanted, at, u32::MAX, UpdateStep::Served { at }, cell, plan);
+            propose(wanted, StepId::Served { at }, UpdateStep::Served { at }, cell, plan);
             continue;
         }
         let update = wanted.record.open_update();
         let queued = update.filter(|update| update.state == UpdateState::Queued);
         if wanted.record.queued || queued.is_some() {
             if waits_for(cell, wanted).is_none() {
-                let (id, seq) = queued.map_or((0, 0), |update| (update.id, update.seq));
-                propose(wanted, id, seq, UpdateStep::Begin, cell, plan);
+                let id = queued.map_or(StepId::WithoutUpdate, StepId::next_of);
+                propose(wanted, id, UpdateStep::Begin, cell, plan);
             }
             continue;
         }
         if update.is_none() && has_earlier_limits(wanted) && is_replaced(view, wanted, locations) {
-            propose(wanted, 0, 0, UpdateStep::Replaced { version: wanted.record.version }, cell, plan);
+            propose(
+                wanted,
+                StepId::WithoutUpdate,
+                UpdateStep::Replaced { version: wanted.record.version },
+                cell,
+                plan,
+            );
             continue;
         }
         if !job.kind.is_service() || update.is_none() && wanted.passed {
@@ -147,23 +152,23 @@ pub(crate) fn update_steps(
         }
         let look = |index| look(cell, wanted, locations, index);
         let mut present = locations.keys().map(|(index, ..)| *index);
-        let (id, seq, next) = match update {
+        let (id, next) = match update {
             Some(update) => {
                 let mut seen: Vec<Seen<'_>> = wanted.indexes().map(look).collect();
                 skip_full_nodes(wanted, &mut seen, plan);
                 let input = StepInput { wanted, job, update, seen: &seen, cell, plan };
-                (update.id, update.seq, next_step(&input))
+                (StepId::next_of(update), next_step(&input))
             }
             // Do not wait for the whole watch period, so that a user who changes a version soon after its
             // start can still roll back to it.
             None if present.any(|index| wanted.verdict(index) == Verdict::Wanted && look(index).is_ready) => {
                 let version = wanted.record.version;
-                (0, 0, Next::Step(UpdateStep::Passed { version }))
+                (StepId::WithoutUpdate, Next::Step(UpdateStep::Passed { version }))
             }
             None => continue,
         };
         match next {
-            Next::Step(step) => propose(wanted, id, seq, step, cell, plan),
+            Next::Step(step) => propose(wanted, id, step, cell, plan),
             Next::At(ms) => plan.wake_at(ms),
             Next::Nothing => {}
         }
@@ -178,15 +183,15 @@ fn skip_full_nodes(wanted: &DesiredJob, seen: &mut Vec<Seen<'_>>, plan: &Plan) {
     }
 }
 
-fn propose(wanted: &DesiredJob, update: u64, seq: u32, step: UpdateStep, cell: Cell<'_>, plan: &mut Plan) {
+fn propose(wanted: &DesiredJob, id: StepId, step: UpdateStep, cell: Cell<'_>, plan: &mut Plan) {
     if cell.intent.freeze.is_some() && wanted.record.step_waits_for_thaw(&step) {
         return;
     }
     let uid = wanted.uid();
     let view = cell.view;
     let sent = view.sent_steps.get(&uid);
-    if sent.is_none_or(|sent| (sent.update, sent.seq) != (update, seq) || sent.again_ms <= view.now_ms) {
-        plan.steps.push(PlannedStep { uid, update, seq, step });
+    if sent.is_none_or(|sent| sent.id != id || sent.again_ms <= view.now_ms) {
+        plan.steps.push(PlannedStep { uid, id, step });
     }
 }
 

@@ -81,7 +81,7 @@ fn an_earlier_update_waits_and_keeps_its_deadline() {
     world.submit("me", "web", json!({"count": 3, "task.env": {"A": "2"}}));
     let late = world.plan().steps.remove(0);
     world.entry(FREEZE);
-    let step = Command::StepUpdate { uid: late.uid, update: late.update, seq: late.seq, step: late.step };
+    let step = late.into_command();
     assert!(matches!(apply(&mut world, step), Answer::Done { changed: false, .. }), "it was on its way");
     world.view.wall_ms = 5 * HOUR;
     assert!(world.plan().is_empty());
