@@ -29,6 +29,7 @@ pub(crate) mod status;
 mod storage;
 mod strict;
 mod timeouts;
+mod timers;
 mod workers;
 
 use std::{
@@ -191,7 +192,7 @@ struct Active {
     /// The services whose count follows their load.
     autoscaled: BTreeMap<JobKey, resources::scaling::Autoscaled>,
     services: services::Sharing,
-    timers: schedules::Timers,
+    schedules: schedules::Schedules,
     /// Completions that were proposed and are not yet applied.
     completing: BTreeMap<TaskKey, Completing>,
     /// Stops that were sent in the open session. The next session repeats them (PROTOCOL final-stop).
@@ -422,7 +423,7 @@ impl Active {
         self.forget_profiles(&changed);
         self.note_autoscaled(&changed);
         self.note_quotas(&ledger, &changed);
-        self.timers.wake_ms = Some(0);
+        self.schedules.wake_ms = Some(0);
         self.ledger = ledger;
     }
 

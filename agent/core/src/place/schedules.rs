@@ -8,14 +8,14 @@ use ledger::{Command, Skipped, TimedStep};
 use model::{ids::JobKey, job::timing::Overlap, time::Now};
 use placement::{intent::DesiredJob, timed};
 
-use super::{Active, PlacerAction, PlacerCore, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
+use super::{Active, PlacerAction, PlacerCore, timeouts::PROPOSAL_RETRY_INTERVAL_MS, timers::Timer};
 
 /// The wall clock can jump, so it is checked at least this often while a deadline is pending.
 pub(super) const CLOCK_CHECK_INTERVAL_MS: u64 = 10_000;
 
 /// The timer state for schedules and deadlines. Times are monotonic.
 #[derive(Debug, Default)]
-pub(super) struct Timers {
+pub(super) struct Schedules {
     /// When to look for steps. Each change of the ledger sets it to 0.
     pub(super) wake_ms: Option<u64>,
     /// The last proposal, and when to repeat it.
@@ -25,20 +25,21 @@ pub(super) struct Timers {
 
 impl Active {
     pub(super) fn propose_timed(&mut self, now: Now) {
-        if self.timers.wake_ms.is_none_or(|wake_ms| wake_ms > now.mono_ms) {
+        if !self.has_expired(Timer::Schedules, now) {
             return;
         }
         let timed::Due { steps, wake_ms } = timed::due(&self.intent, &self.view);
-        if !steps.is_empty() && (steps != self.timers.sent || self.timers.again_ms <= now.mono_ms) {
-            self.timers.again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
+        if !steps.is_empty() && (steps != self.schedules.sent || self.schedules.again_ms <= now.mono_ms) {
+            self.schedules.again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
             self.out.push(PlacerAction::Propose(Command::StepTimed { steps: steps.clone() }));
         }
         let next =
             wake_ms.map(|ms| now.mono_ms + ms.saturating_sub(now.wall_ms).min(CLOCK_CHECK_INTERVAL_MS));
         let thaw = self.end_freeze(now);
-        let timers = &mut self.timers;
-        timers.wake_ms = next.into_iter().chain(thaw).chain(steps.first().map(|_| timers.again_ms)).min();
-        timers.sent = steps;
+        let schedules = &mut self.schedules;
+        schedules.wake_ms =
+            next.into_iter().chain(thaw).chain(steps.first().map(|_| schedules.again_ms)).min();
+        schedules.sent = steps;
     }
 
     /// The state of a job with a schedule, and its reason.

@@ -23,7 +23,7 @@ use wire::{
 };
 
 use self::inputs::Inputs;
-use super::{Active, PlacerAction};
+use super::{Active, PlacerAction, timers::Timer};
 use crate::{
     cell::standby::MIN_LARGE_CELL_MEMBERS,
     network::services::{GROWTH_INTERVAL_MS, ServiceList},
@@ -122,7 +122,7 @@ impl Active {
                 self.services.subscribe(id, digests.clone());
             }
         }
-        if self.services_due().is_some_and(|at| at <= now.mono_ms) {
+        if self.has_expired(Timer::Services, now) {
             self.update_services(now);
         }
         for (id, digests) in take(&mut self.services.newcomers) {

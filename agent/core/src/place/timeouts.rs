@@ -1,10 +1,10 @@
-//! The placer's timers: they mark silent members as gone, expire refusals, and retry proposals.
+//! What happens when time passes: silent members are marked as gone, refusals expire, and proposals are retried.
 
 use ledger::Command;
-use model::{ids::TaskKey, obstacle::Infeasible, time::Now};
+use model::time::Now;
 use placement::{intent::Verdict, view::NodeStatus};
 
-use super::{Active, PlacerAction};
+use super::{Active, PlacerAction, timers::Timer};
 
 /// A proposed completion that is not applied within this time is proposed again.
 pub(super) const PROPOSAL_RETRY_INTERVAL_MS: u64 = 5_000;
@@ -12,6 +12,24 @@ pub(super) const PROPOSAL_RETRY_INTERVAL_MS: u64 = 5_000;
 impl Active {
     /// Applies all timeouts that have passed. Returns whether a new plan is needed.
     pub(super) fn expire(&mut self, now: Now) -> bool {
+        let mut needs_plan = self.expire_silent_nodes(now);
+        needs_plan |= self.update_gathering(now);
+        needs_plan |= self.update_brake(now);
+        needs_plan |= self.update_rebalancing(now);
+        self.propose_again(now);
+        needs_plan || self.has_expired(Timer::Plan, now) || self.is_retry_due(now)
+    }
+
+    /// Whether the planner should repeat a step or a refused offer. Both can stay overdue after a plan, so they
+    /// count only while no timer is pending. Otherwise every event would cause a plan.
+    fn is_retry_due(&self, now: Now) -> bool {
+        self.wake.is_none()
+            && (self.view.sent_steps.values().any(|sent| sent.again_ms <= now.mono_ms)
+                || self.has_expired(Timer::Refusal, now))
+    }
+
+    /// Disconnects the nodes that have reached their deadline, or marks them as gone. Returns whether there were any.
+    fn expire_silent_nodes(&mut self, now: Now) -> bool {
         let mut changed = false;
         self.watched.extend(self.deadlines.take_until(now.mono_ms));
         for id in &self.watched {
@@ -42,16 +60,14 @@ impl Active {
             node.offers.clear();
             link.offered_ms = None;
         }
+        changed
+    }
+
+    /// Notes whether the placer still waits for first reports. Returns whether that wait has just ended.
+    fn update_gathering(&mut self, now: Now) -> bool {
         self.update_awaited();
         let gathering = self.gathers_until().is_some_and(|until| until > now.mono_ms);
-        changed |= std::mem::replace(&mut self.view.gathering, gathering) && !gathering;
-        changed |= self.update_brake(now);
-        changed |= self.update_rebalancing(now);
-        self.propose_again(now);
-        let due = |until: &u64| *until <= now.mono_ms;
-        let updates = self.plan.wake_ms.is_some_and(|wall_ms| wall_ms <= now.wall_ms)
-            || self.wake.is_none() && self.view.sent_steps.values().any(|sent| due(&sent.again_ms));
-        changed || updates || self.refusals().any(|until| self.wake.is_none() && due(&until))
+        std::mem::replace(&mut self.view.gathering, gathering) && !gathering
     }
 
     fn update_awaited(&mut self) {
@@ -68,7 +84,7 @@ impl Active {
     }
 
     /// Returns when the wait for first reports ends, or `None` if all live members have reported.
-    fn gathers_until(&self) -> Option<u64> {
+    pub(super) fn gathers_until(&self) -> Option<u64> {
         (!self.awaited.is_empty()).then(|| self.since_ms.saturating_add(self.config.gather_timeout_ms))
     }
 
@@ -86,51 +102,5 @@ impl Active {
         if !done.is_empty() {
             self.out.push(PlacerAction::Propose(Command::Complete { done }));
         }
-    }
-
-    /// Returns the expiry times of the refusals that are blocking tasks.
-    fn refusals(&self) -> impl Iterator<Item = u64> {
-        let waits = |key: &TaskKey| {
-            let refused = |no: &Infeasible| matches!(no, Infeasible::Refused(_));
-            let pending = self.plan.pending.get(key).map(|p| &p.obstacles);
-            let all = pending.into_iter().chain(self.plan.blocked.get(key));
-            all.flat_map(|o| o.iter()).any(|o| refused(&o.reason))
-        };
-        let refusals =
-            self.watched.iter().filter_map(|id| self.view.nodes.get(id)).flat_map(|node| &node.refusals);
-        refusals.filter(move |(key, _)| waits(key)).map(|(_, r)| r.until_ms)
-    }
-
-    pub(super) fn schedule_timer(&mut self, now: Now) {
-        self.watched.retain(|id| {
-            let known = self.view.nodes.get(id).zip(self.links.get(id));
-            self.deadlines
-                .set(*id, known.and_then(|(node, link)| link.deadline(node, &self.config, self.turn_ms)));
-            known.is_some_and(|(node, _)| !node.refusals.is_empty())
-        });
-        let nodes = self.deadlines.earliest().into_iter();
-        let gathered = self.gathers_until().filter(|_| self.view.gathering);
-        // The deadlines of updates are wall time, since they are in the ledger.
-        let updates = self.plan.wake_ms.map(|wall_ms| now.mono_ms + wall_ms.saturating_sub(now.wall_ms));
-        let steps = self.view.sent_steps.values().map(|sent| sent.again_ms).filter(|at| *at > now.mono_ms);
-        let completions = self.completing.values().map(|completing| completing.again_ms);
-        let parts = [
-            self.services_due(),
-            self.singletons.due(),
-            self.workers.due(),
-            self.rebalancing_due(),
-            self.volumes.due(),
-            self.mirrors.due_ms,
-            self.sizes.due(),
-        ];
-        let single = [gathered, updates, self.timers.wake_ms, self.brake_due()].into_iter().chain(parts);
-        let next = nodes.chain(self.refusals()).chain(steps).chain(completions).chain(single.flatten()).min();
-        let next = next.map(|at| at.max(now.mono_ms + 1));
-        if let Some(mono_ms) = next
-            && self.wake != next
-        {
-            self.out.push(PlacerAction::SetTimer { mono_ms });
-        }
-        self.wake = next;
     }
 }

@@ -15,7 +15,7 @@ use model::{
 use placement::view::{NodeStatus, NodeView};
 use wire::{AgentReport, PlacerCommand};
 
-use crate::place::{Active, PlacerAction, session::delta_of};
+use crate::place::{Active, PlacerAction, session::delta_of, timers::Timer};
 
 /// The shortest time between two reviews, and so between two proposals.
 const REVIEW_INTERVAL_MS: u64 = 500;
@@ -118,7 +118,7 @@ impl Active {
     }
 
     pub(in crate::place) fn review_sizes(&mut self, now: Now) {
-        if self.sizes.due().is_none_or(|at| at > now.mono_ms) {
+        if !self.has_expired(Timer::Sizes, now) {
             return;
         }
         self.sizes.next_ms = now.mono_ms + REVIEW_INTERVAL_MS;
