@@ -1,10 +1,14 @@
 //! The placer's state machine. It compares the ledger with the nodes' reports, and produces commands for
 //! nodes and entries for the ledger. The rules are in docs/protocol.md.
 //!
-//! - `session` applies the nodes' reports, `instruct` executes a plan, `timeouts` handles timers, and
-//!   `strict` manages the leases of strict singletons.
-//! - `rows`, `jobs`, `census` and `rollout_status` serve user queries. `leaderless` does so while no placer
-//!   is active.
+//! [`PlacerCore::handle_all`] lists the stages of its work in their order, and `timers` lists all reasons for
+//! which it wakes up without an event.
+//!
+//! - `session` applies the nodes' reports, and `link` and `timeouts` decide when a silent node is gone.
+//! - `instruct` executes a plan. `brake` limits replacements, and `rebalance` starts moves to returned nodes.
+//! - `strict` (leases of strict singletons), `workers`, `storage`, `resources`, `schedules`, `freeze` and
+//!   `services` each keep one more thing up to date.
+//! - `status`, `jobs` and `preview` serve user queries. `leaderless` does so while no placer is active.
 //! - `lease` decides when this node is the placer, which needs an applied activation and a recent quorum
 //!   (PROTOCOL activation, placer-lease). The agent sends `Activated` and `Deposed` accordingly, and other
 //!   events only between the two.
@@ -264,12 +268,75 @@ impl PlacerCore {
         self.handle_all(now, [event])
     }
 
-    /// Handles a batch of events, and plans only once at the end.
+    /// Handles a batch of events, and plans only once for all of them.
+    ///
+    /// The stages first bring the view up to date, then plan, and then act on the result. Each stage runs for
+    /// every batch, and checks for itself whether it has work.
     pub fn handle_all(
         &mut self,
         now: Now,
         events: impl IntoIterator<Item = PlacerEvent>,
     ) -> Vec<PlacerAction> {
+        // 1. Events come before timeouts, so that a node whose report is in this batch does not count as silent.
+        let (effect, actions) = self.apply_events(now, events);
+        let Some(active) = &mut self.active else { return actions };
+        active.out = actions;
+        active.view.now_ms = now.mono_ms;
+        active.view.wall_ms = now.wall_ms;
+
+        // 2. Timeouts and ended leases come before the plan, which replaces the tasks that they give up.
+        let mut has_changed = active.expire(now);
+        has_changed |= active.update_leases(now);
+
+        // 3. Workers come after leases, because a task is not withdrawn from a worker while it has a lease.
+        has_changed |= active.review_workers(now, has_changed || effect == Effect::Replan);
+        active.volumes.has_news |= has_changed;
+
+        // 4. Stages 2 and 3 may close the session of an offer that waits for the ledger, so such offers are released
+        // only now. If one is withdrawn instead, the plan must place its task again.
+        has_changed |= active.release_held_offers();
+
+        // 5. The view is now up to date, so one round of planning covers all changes.
+        let needs_plan = has_changed || effect == Effect::Replan;
+        if needs_plan {
+            active.replan(now);
+            active.services.changed = true;
+        }
+
+        // 6. These stages do not depend on each other, but they read what the plan has left.
+        // A mirror's next change depends on the tasks that the plan has stopped.
+        active.review_mirrors(now, needs_plan);
+        // A copy that the plan has stopped must not get a new lease.
+        active.grant_leases(now);
+        // Schedules and deadlines only propose entries, which take effect in a later batch.
+        active.propose_timed(now);
+        // The review finds a job's copies in the planner's index, which planning has updated.
+        active.review_sizes(now);
+        // The plan says which jobs are balanced.
+        active.mark_rebalancing(now);
+        // The service list reflects the plan's stops and pending tasks.
+        active.share_services(now);
+        // The offers that the plan has held back need records of their volumes.
+        active.record_volumes(now);
+
+        // 7. Messages to workers may have to wait for the ledger, so this follows all stages that send messages.
+        active.entrust(now);
+
+        if needs_plan || effect == Effect::Shown {
+            active.out.push(PlacerAction::ViewChanged);
+        }
+
+        // 8. The timer is set last, because every stage can change a deadline.
+        active.schedule_timer(now);
+        std::mem::take(&mut active.out)
+    }
+
+    /// Applies the events in order. Returns their strongest effect, and the actions that they cause directly.
+    fn apply_events(
+        &mut self,
+        now: Now,
+        events: impl IntoIterator<Item = PlacerEvent>,
+    ) -> (Effect, Vec<PlacerAction>) {
         let mut actions = Vec::new();
         let mut effect = Effect::Nothing;
         for event in events {
@@ -289,32 +356,7 @@ impl PlacerCore {
                 (_, None) => {}
             }
         }
-        let Some(active) = &mut self.active else { return actions };
-        active.out = actions;
-        active.view.now_ms = now.mono_ms;
-        active.view.wall_ms = now.wall_ms;
-        let is_due = active.expire(now) | active.update_leases(now);
-        let is_due = active.review_workers(now, is_due || effect == Effect::Replan) | is_due;
-        active.volumes.has_news |= is_due;
-        let is_due = active.release_held_offers() | is_due;
-        let effect = if is_due { Effect::Replan } else { effect };
-        if effect == Effect::Replan {
-            active.replan(now);
-            active.services.changed = true;
-        }
-        active.review_mirrors(now, effect == Effect::Replan);
-        active.grant_leases(now);
-        active.propose_timed(now);
-        active.review_sizes(now);
-        active.mark_rebalancing(now);
-        active.share_services(now);
-        active.record_volumes(now);
-        active.entrust(now);
-        if effect != Effect::Nothing {
-            active.out.push(PlacerAction::ViewChanged);
-        }
-        active.schedule_timer(now);
-        std::mem::take(&mut active.out)
+        (effect, actions)
     }
 }
 
