@@ -165,26 +165,25 @@ pub struct PlacerCore {
 struct Active {
     config: PlacerConfig,
     activation: Activation,
-    /// Monotonic time of the activation.
-    since_ms: u64,
-    /// The monotonic time at which the placer last opened a first session with a queued member, or 0 if none
-    /// had to queue.
-    turn_ms: u64,
+
+    // The inputs of planning, and its result.
     ledger: Arc<Ledger>,
     intent: Intent,
     view: View,
     planner: Planner,
     plan: Plan,
+    sent: Sent,
+
+    // The contact with the nodes.
+    links: BTreeMap<NodeId, Link>,
+    takeover: Takeover,
     /// The nodes that have changed or reached their deadline in this step, and those that have a refusal. Only these are
     /// looked at after each event.
     watched: BTreeSet<NodeId>,
     /// When each silent node must be watched again. Its real deadline may have become later since.
     deadlines: node_times::NodeTimes,
-    /// The members that are not known to be dead, and whose first report is still missing.
-    awaited: BTreeSet<NodeId>,
-    /// Sequence number of the next generation (PROTOCOL generations).
-    seq: u64,
-    links: BTreeMap<NodeId, Link>,
+
+    // What is remembered of earlier reports.
     /// The last report of each wanted or finished task, and its node.
     last: last_reports::LastReports,
     /// The tasks in `last` that are neither wanted nor finished. They are dropped when the next ledger is
@@ -192,27 +191,50 @@ struct Active {
     last_unwanted: BTreeSet<TaskKey>,
     /// The usage profiles of jobs, merged from the nodes' reports. They are kept only in memory.
     profiles: BTreeMap<JobKey, resources::profiles::MergedProfile>,
+
+    // The state of the individual features, each managed by its own module.
     sizes: resources::sizing::SizeReviews,
     /// The services whose count follows their load.
     autoscaled: BTreeMap<JobKey, resources::scaling::Autoscaled>,
     services: services::Sharing,
     schedules: schedules::Schedules,
-    /// Completions that were proposed and are not yet applied.
-    completing: BTreeMap<TaskKey, Completing>,
-    /// Stops that were sent in the open session. The next session repeats them (PROTOCOL final-stop).
-    sent_stops: BTreeSet<(NodeId, TaskKey)>,
-    /// Why each task in `View::destinations` is moving. It is kept here because a task that stops immediately
-    /// never reports the reason.
-    move_reasons: BTreeMap<TaskKey, String>,
-    wake: Option<u64>,
     losses: brake::Losses,
     returns: rebalance::Returns,
     singletons: strict::Singletons,
     volumes: storage::volumes::VolumeBookkeeping,
     mirrors: storage::mirrors::MirrorBookkeeping,
     workers: workers::Workers,
+
+    // The output.
+    /// The time of the last `SetTimer`. `None` once that timer has fired, or if there is no deadline.
+    wake: Option<u64>,
     /// The actions of the events that are being handled.
     out: Vec<PlacerAction>,
+}
+
+/// How far a new placer has come in contacting the members. Times are monotonic.
+#[derive(Debug, Default)]
+struct Takeover {
+    /// The time of the activation.
+    since_ms: u64,
+    /// The time at which the placer last opened a first session with a queued member, or 0 if none had to queue.
+    turn_ms: u64,
+    /// The members that are not known to be dead, and whose first report is still missing.
+    awaited: BTreeSet<NodeId>,
+}
+
+/// What the placer remembers of the plans that it has carried out, beyond what the planner needs in the `View`.
+#[derive(Debug, Default)]
+struct Sent {
+    /// Sequence number of the next generation (PROTOCOL generations).
+    next_seq: u64,
+    /// Completions that were proposed and are not yet applied.
+    completing: BTreeMap<TaskKey, Completing>,
+    /// Stops that were sent in the open session. The next session repeats them (PROTOCOL final-stop).
+    stops: BTreeSet<(NodeId, TaskKey)>,
+    /// Why each task in `View::destinations` is moving. It is kept here because a task that stops immediately
+    /// never reports the reason.
+    move_reasons: BTreeMap<TaskKey, String>,
 }
 
 /// A proposed completion of a task. A lost proposal cannot be detected, so it is kept and proposed again until the ledger shows
@@ -365,8 +387,8 @@ impl Active {
         let view =
             View { older_jobs: ledger.jobs.keys().cloned().collect(), ramps_up: true, ..View::default() };
         let returns = rebalance::Returns::new(&ledger, now);
-        let mut active =
-            Active { config, activation, since_ms: now.mono_ms, view, returns, ..Active::default() };
+        let takeover = Takeover { since_ms: now.mono_ms, ..Takeover::default() };
+        let mut active = Active { config, activation, takeover, view, returns, ..Active::default() };
         active.apply_ledger(ledger, now);
         active
     }
@@ -410,33 +432,64 @@ impl Active {
         changed.iter().for_each(|job| self.services.job_changed(job, &self.intent));
         self.volumes.has_news |= ledger.volumes.differs_from(&self.ledger.volumes)
             || !changed.is_empty() && !ledger.volumes.is_empty();
-        if self.config.lost_after_ms != ledger.settings.lost_after_ms {
-            self.config.lost_after_ms = ledger.settings.lost_after_ms;
-            self.watched.extend(self.deadlines.take_until(u64::MAX));
-        }
+        self.apply_lost_after(ledger.settings.lost_after_ms);
         self.apply_roster(&ledger, now);
         self.apply_upgrade(&ledger);
+        self.forget_completions();
+        self.forget_last_reports(&changed);
+        self.forget_moves();
+        self.forget_steps(now);
+        self.forget_refusals();
+        self.forget_profiles(&changed);
+        self.note_autoscaled(&changed);
+        self.note_quotas(&ledger, &changed);
+        self.schedules.wake_ms = Some(0);
+        // This comes last, because the parts above compare the new ledger with `self.ledger`.
+        self.ledger = ledger;
+    }
+
+    /// Applies the cell's `lost-after` setting, on which the deadlines of the nodes depend.
+    fn apply_lost_after(&mut self, lost_after_ms: u64) {
+        if self.config.lost_after_ms != lost_after_ms {
+            self.config.lost_after_ms = lost_after_ms;
+            self.watched.extend(self.deadlines.take_until(u64::MAX));
+        }
+    }
+
+    /// Forgets the proposed completions that the ledger has applied or made obsolete.
+    fn forget_completions(&mut self) {
         let intent = &self.intent;
-        let counts = |key: &TaskKey| matches!(intent.verdict(*key), Verdict::Wanted | Verdict::Finished);
-        self.completing.retain(|key, completing| {
+        self.sent.completing.retain(|key, completing| {
             let Some(wanted) = intent.by_uid(key.uid).filter(|w| !w.record.stopped) else { return false };
             let overtaken =
                 !completing.done.success && wanted.restart_at(key.index) > completing.done.restart_at;
             !overtaken && wanted.verdict(key.index) != Verdict::Finished
         });
-        self.view.completing = self.completing.keys().copied().collect();
+        self.view.completing = self.sent.completing.keys().copied().collect();
+    }
+
+    /// Forgets the last reports of tasks that are neither wanted nor finished.
+    fn forget_last_reports(&mut self, changed: &[JobKey]) {
         let changed_uids = changed.iter().filter_map(|job| Some(self.ledger.jobs.get(job)?.uid));
         let tasks = changed_uids.map(|uid| TaskKey { uid, index: 0 }..=TaskKey { uid, index: u32::MAX });
         for keys in tasks.chain(std::mem::take(&mut self.last_unwanted).into_iter().map(|key| key..=key)) {
-            self.last.retain_in(keys, counts);
+            self.last.retain_in(keys, |key| is_wanted_or_finished(&self.intent, *key));
         }
-        self.view.moving.retain(|key, _| intent.verdict(*key) == Verdict::Wanted);
+    }
+
+    /// Forgets the moves of tasks that are no longer wanted.
+    fn forget_moves(&mut self) {
+        self.view.moving.retain(|key, _| self.intent.verdict(*key) == Verdict::Wanted);
         self.view.destinations.retain(|key, _| self.view.moving.contains_key(key));
-        self.move_reasons.retain(|key, _| self.view.moving.contains_key(key));
+        self.sent.move_reasons.retain(|key, _| self.view.moving.contains_key(key));
         self.view.predecessors.retain(|key, _| self.view.moving.contains_key(key));
         self.view.preempted.retain(|key| self.view.moving.contains_key(key));
+    }
+
+    /// Forgets the proposed steps that the ledger has applied or made obsolete, so that the next ones can follow.
+    fn forget_steps(&mut self, now: Now) {
         self.view.sent_steps.retain(|uid, sent| {
-            let Some(wanted) = intent.by_uid(*uid) else { return false };
+            let Some(wanted) = self.intent.by_uid(*uid) else { return false };
             let update = wanted.record.open_update();
             match sent.id {
                 StepId::Update { .. } => update.map(StepId::next_of) == Some(sent.id),
@@ -455,18 +508,18 @@ impl Active {
                 }
             }
         });
+    }
+
+    /// Forgets the refusals of tasks that are neither wanted nor finished.
+    fn forget_refusals(&mut self) {
+        let intent = &self.intent;
         for id in &self.watched {
             if let Some(node) = self.view.nodes.get_mut(id)
-                && node.refusals.extract_if(.., |key, _| !counts(key)).count() > 0
+                && node.refusals.extract_if(.., |key, _| !is_wanted_or_finished(intent, *key)).count() > 0
             {
                 self.planner.node_changed(*id);
             }
         }
-        self.forget_profiles(&changed);
-        self.note_autoscaled(&changed);
-        self.note_quotas(&ledger, &changed);
-        self.schedules.wake_ms = Some(0);
-        self.ledger = ledger;
     }
 
     fn apply_roster(&mut self, ledger: &Ledger, now: Now) {
@@ -531,4 +584,8 @@ impl Active {
             link.machine_silent &= dead_ms.is_some();
         }
     }
+}
+
+fn is_wanted_or_finished(intent: &Intent, key: TaskKey) -> bool {
+    matches!(intent.verdict(key), Verdict::Wanted | Verdict::Finished)
 }

@@ -50,13 +50,13 @@ impl Active {
                 *up_to = stop.generation.max(*up_to);
             });
             if !stop.if_down {
-                self.sent_stops.insert((stop.node, stop.key));
+                self.sent.stops.insert((stop.node, stop.key));
             }
             if self.intent.verdict(stop.key) == Verdict::Wanted {
                 self.view.begin_move(stop.key, stop.node);
             }
             if self.view.destinations.contains_key(&stop.key) {
-                self.move_reasons.insert(stop.key, stop.reason.clone());
+                self.sent.move_reasons.insert(stop.key, stop.reason.clone());
             }
             let PlannedStop { node, key, generation, reason, if_down } = stop;
             self.send(node, PlacerCommand::Stop { key, generation, reason, if_down });
@@ -109,7 +109,7 @@ impl Active {
             for done in &plan.complete {
                 let key = TaskKey { uid: done.uid, index: done.index };
                 let again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
-                self.completing.insert(key, Completing { done: done.clone(), again_ms });
+                self.sent.completing.insert(key, Completing { done: done.clone(), again_ms });
                 self.view.completing.insert(key);
             }
             self.out.push(PlacerAction::Propose(Command::Complete { done: plan.complete }));
@@ -117,13 +117,13 @@ impl Active {
     }
 
     fn next_generation(&self) -> Generation {
-        Generation { cell: self.activation.cell, activation: self.activation.index, seq: self.seq }
+        Generation { cell: self.activation.cell, activation: self.activation.index, seq: self.sent.next_seq }
     }
 
     /// `first` is the generation of the plan's first offer.
     fn send_offer(&mut self, planned: PlannedOffer, first: Generation, now: Now) {
         let generation = self.next_generation();
-        self.seq += 1;
+        self.sent.next_seq += 1;
         let open = planned.open(generation);
         self.view.destinations.remove(&planned.key);
         self.update_view(planned.node, |node| {
@@ -172,7 +172,7 @@ impl Active {
     /// Describes which node a task is moving from, and why. Returns `None` if it was not on another node
     /// before.
     fn describe_move(&mut self, key: TaskKey, to: NodeId) -> Option<TaskMove> {
-        let planned = self.move_reasons.remove(&key);
+        let planned = self.sent.move_reasons.remove(&key);
         let (from, report) = self.last.get(key, &self.view).filter(|(from, _)| *from != to)?;
         let Some(node) = self.view.nodes.get(&from) else {
             let text = format!("from {from}, which was removed from the cell");
@@ -197,7 +197,7 @@ impl Active {
         let watched = self.watched.iter().filter_map(|id| self.view.nodes.get_key_value(id));
         for (id, node) in watched.filter(|(_, n)| n.status == NodeStatus::Live) {
             for (key, generation) in &node.stops {
-                if self.sent_stops.insert((*id, *key)) {
+                if self.sent.stops.insert((*id, *key)) {
                     again.push((*id, *key, *generation));
                 }
             }

@@ -30,8 +30,8 @@ impl Active {
             self.out.push(PlacerAction::CloseSession { node: id, session });
             return Effect::Nothing;
         };
-        if has_queue && link.heard_ms == self.since_ms {
-            self.turn_ms = now.mono_ms;
+        if has_queue && link.heard_ms == self.takeover.since_ms {
+            self.takeover.turn_ms = now.mono_ms;
         }
         let before = link.session.replace(session);
         link.next = 0;
@@ -129,9 +129,9 @@ impl Active {
                 node.allocations = allocations;
                 node.usage = usage;
                 apply_full_report(node, tasks, now);
-                let first = self.sent_stops.range((id, TaskKey { uid: Uid::default(), index: 0 })..);
+                let first = self.sent.stops.range((id, TaskKey { uid: Uid::default(), index: 0 })..);
                 let told: Vec<_> = first.take_while(|(told, _)| *told == id).copied().collect();
-                told.iter().for_each(|stop| _ = self.sent_stops.remove(stop));
+                told.iter().for_each(|stop| _ = self.sent.stops.remove(stop));
                 Effect::Replan
             }
             AgentReport::Delta(change) => apply_delta(node, change, now),
@@ -146,7 +146,7 @@ impl Active {
                 if let OfferRefusal::Stale { seen } = &refused
                     && seen.placer() == self.activation
                 {
-                    self.seq = self.seq.max(seen.seq + 1);
+                    self.sent.next_seq = self.sent.next_seq.max(seen.seq + 1);
                 }
                 on_refused(node, key, generation, &refused, now);
                 apply_delta(node, change, now);

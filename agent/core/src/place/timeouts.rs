@@ -36,7 +36,7 @@ impl Active {
             let Some((node, link)) = self.view.nodes.get_mut(id).zip(self.links.get_mut(id)) else {
                 continue;
             };
-            if link.deadline(node, &self.config, self.turn_ms).is_none_or(|at| at > now.mono_ms) {
+            if link.deadline(node, &self.config, self.takeover.turn_ms).is_none_or(|at| at > now.mono_ms) {
                 continue;
             }
             changed = true;
@@ -76,21 +76,22 @@ impl Active {
                 self.view.nodes.get(id).is_some_and(|node| node.status == NodeStatus::NotReported)
                     && self.links.get(id).is_some_and(|link| link.dead_ms.is_none());
             if is_awaited {
-                self.awaited.insert(*id);
+                self.takeover.awaited.insert(*id);
             } else {
-                self.awaited.remove(id);
+                self.takeover.awaited.remove(id);
             }
         }
     }
 
     /// Returns when the wait for first reports ends, or `None` if all live members have reported.
     pub(super) fn gathers_until(&self) -> Option<u64> {
-        (!self.awaited.is_empty()).then(|| self.since_ms.saturating_add(self.config.gather_timeout_ms))
+        (!self.takeover.awaited.is_empty())
+            .then(|| self.takeover.since_ms.saturating_add(self.config.gather_timeout_ms))
     }
 
     fn propose_again(&mut self, now: Now) {
         let mut done = Vec::new();
-        for (key, completing) in &mut self.completing {
+        for (key, completing) in &mut self.sent.completing {
             if completing.again_ms <= now.mono_ms {
                 completing.again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
                 // The ledger ignores the completion of an index that is not wanted.

@@ -68,7 +68,9 @@ impl Active {
             Timer::Gathering => self.gathers_until().filter(|_| self.view.gathering),
             Timer::Brake => self.brake_due(),
             Timer::Rebalancing => self.rebalancing_due(),
-            Timer::CompletionRetry => self.completing.values().map(|completing| completing.again_ms).min(),
+            Timer::CompletionRetry => {
+                self.sent.completing.values().map(|completing| completing.again_ms).min()
+            }
             // The deadlines of updates are wall time, since they are in the ledger.
             Timer::Plan => self.plan.wake_ms.map(|wall_ms| now.mono_ms + wall_ms.saturating_sub(now.wall_ms)),
             // A step that the planner no longer wants stays overdue, and must not keep the placer awake.
@@ -107,7 +109,8 @@ impl Active {
     fn update_node_deadlines(&mut self) {
         self.watched.retain(|id| {
             let known = self.view.nodes.get(id).zip(self.links.get(id));
-            let deadline = known.and_then(|(node, link)| link.deadline(node, &self.config, self.turn_ms));
+            let deadline =
+                known.and_then(|(node, link)| link.deadline(node, &self.config, self.takeover.turn_ms));
             self.deadlines.set(*id, deadline);
             known.is_some_and(|(node, _)| !node.refusals.is_empty())
         });

@@ -170,7 +170,7 @@ impl Active {
             }
         };
         if let AgentReport::Refused { refused: OfferRefusal::Stale { seen }, .. } = &mut from.report {
-            seen.seq = seen.seq.min(self.seq);
+            seen.seq = seen.seq.min(self.sent.next_seq);
         }
         match &mut from.report {
             AgentReport::Full { node: info, allocations, tasks, .. } => {
