@@ -15,6 +15,7 @@ pub(crate) mod signals;
 pub(crate) mod simulate;
 pub(crate) mod tasks;
 mod volumes;
+mod waiting;
 
 use std::{env, path::PathBuf};
 

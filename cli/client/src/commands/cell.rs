@@ -9,7 +9,7 @@ use ledger::{DomainSettings, LogSettings, NodeLossSettings};
 use model::error::ErrorCode;
 use serde_json::json;
 
-use super::jobs::wait::Display;
+use super::waiting::Waiter;
 use crate::{
     args::cell::{CellVerb, Rotate, Setting},
     document,
@@ -85,11 +85,10 @@ async fn rotate(args: Rotate, session: &Session) -> Result<(), Failure> {
     if args.status || args.no_wait || id == 0 {
         return session.out.print(&begun, output::rotation);
     }
-    let display = Display::new();
+    let waiter = Waiter::new("the rotation continues", "`covey cell rotate --status` shows it");
     let ended = session.ask_with_progress(calls::ShowRotation { wait_for: Some(id) }, |what, done, total| {
-        display.show(format!("{done} of {total} {}", printable(what)));
+        waiter.show(format!("{done} of {total} {}", printable(what)));
     });
-    let ended =
-        display.during(ended, "the rotation continues", "`covey cell rotate --status` shows it").await?;
+    let ended = waiter.during(ended).await?;
     session.out.print(&ended, output::rotation)
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use api::{JobName, calls, documents::cell::propagation::Propagation};
 use model::{error::ErrorCode, job::Kind};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::jobs::{
-    goal::{Goal, time_left, wait_for},
-    wait::{Display, limited},
+use super::{
+    jobs::goal::{Goal, time_left, wait_for},
+    waiting::{Step, Waiter, limited},
 };
 use crate::{
     args::{
@@ -154,27 +154,20 @@ async fn until_applied(
     session: &Session,
 ) -> Result<Propagation, Failure> {
     let hint = if call.secret.is_some() { SECRET_HINT } else { HINT };
-    let display = Display::new();
+    let waiter = Waiter::new("the change is committed", hint);
     let mut last = Propagation::default();
-    let work = async {
-        let mut pause = MIN_POLL_INTERVAL;
-        loop {
-            let call = calls::ShowPropagation { index: last.index, ..call.clone() };
-            let response = session.read(call).await;
-            last = response.map_err(|why| {
-                unsettled(format!("the change is committed, but its effect is unknown: {why}"))
-            })?;
-            let Some(obstacle) = obstacle(&last) else { return Ok::<(), Failure>(()) };
-            display.show(obstacle);
-            sleep(pause).await;
-            pause = (pause * 2).min(MAX_POLL_INTERVAL);
-        }
+    let goal = async || -> Result<Step, Failure> {
+        let response = session.read(calls::ShowPropagation { index: last.index, ..call.clone() }).await;
+        last = response
+            .map_err(|why| unsettled(format!("the change is committed, but its effect is unknown: {why}")))?;
+        let Some(obstacle) = obstacle(&last) else { return Ok(Step::Done) };
+        waiter.show(obstacle);
+        Ok(waiter.back_off(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL))
     };
-    let late = display.during(limited(timeout, work), "the change is committed", hint).await?;
+    let late = waiter.until(timeout, goal).await?;
     if let Some(late) = late {
         let why = obstacle(&last).unwrap_or_default();
-        let message = format!("the change is committed, but was not confirmed {late}: {why}");
-        return Err(Failure::Unsettled { message, hint: hint.to_owned() });
+        return Err(waiter.unsettled(format!("the change is committed, but was not confirmed {late}: {why}")));
     }
     if !last.down.is_empty() {
         say!("note: these nodes are down, and get the change when they return: {}", joined(&last.down, ", "));

@@ -24,11 +24,10 @@ use model::{
     version::is_older,
 };
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
 
 use crate::{
     args,
-    commands::jobs::wait::Display,
+    commands::waiting::{Step, Waiter},
     document,
     failure::Failure,
     output::{self, printable},
@@ -105,9 +104,7 @@ async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
         return session.out.print(&started, output::upgrade);
     }
     let id = document::read::<Upgrade>(&started)?.id;
-    let display = Display::new();
-    let hint = "`covey cell upgrade --status` shows it, `covey cell upgrade --abort` ends it";
-    let ended = display.during(until_ended(id, session, &display), "the upgrade continues", hint).await?;
+    let ended = until_ended(id, session).await?;
     check_complete(&document::read(&ended)?)?;
     session.out.print(&ended, output::upgrade)
 }
@@ -161,35 +158,29 @@ fn read_signature(binary: &Path) -> Result<Option<String>, Refusal> {
 }
 
 /// Waits for the upgrade `id` to end, and returns its final state.
-async fn until_ended(id: u64, session: &Session, display: &Display) -> Result<Value, Failure> {
-    let mut answered = Instant::now();
-    loop {
-        match session.ask(calls::ShowUpgrade {}).await {
-            Ok(answer) => {
-                answered = Instant::now();
-                let upgrade: Upgrade = document::read(&answer)?;
-                if upgrade.id > id {
-                    let message = "it has ended, and another upgrade has started".into();
-                    return Err(Failure::Unsettled {
-                        message,
-                        hint: "see `covey cell upgrade --status`".into(),
-                    });
-                }
-                // A lower id means that the node's copy of the ledger is behind.
-                if upgrade.id == id && !upgrade.state.is(UpgradeState::Running) {
-                    return Ok(answer);
-                }
-                let held = if answer.get("frozen").is_some() { "; the cell is frozen" } else { "" };
-                if let Some(line) = output::upgrade_progress(&upgrade) {
-                    display.show(line + held);
-                }
-            }
-            Err(Failure::Connect { .. } | Failure::ConnectionLost { .. } | Failure::NoNodeAnswers(_))
-                if answered.elapsed() < RESTART_TIMEOUT => {}
-            Err(why) => return Err(why),
+async fn until_ended(id: u64, session: &Session) -> Result<Value, Failure> {
+    let hint = "`covey cell upgrade --status` shows it, `covey cell upgrade --abort` ends it";
+    let waiter = Waiter::new("the upgrade continues", hint).tolerating_outages(RESTART_TIMEOUT);
+    let mut answer = Value::Null;
+    let goal = async || -> Result<Step, Failure> {
+        answer = session.ask(calls::ShowUpgrade {}).await?;
+        let upgrade: Upgrade = document::read(&answer)?;
+        if upgrade.id > id {
+            let message = "it has ended, and another upgrade has started".into();
+            return Err(Failure::Unsettled { message, hint: "see `covey cell upgrade --status`".into() });
         }
-        sleep(POLL_INTERVAL).await;
-    }
+        // A lower id means that the node's copy of the ledger is behind.
+        if upgrade.id == id && !upgrade.state.is(UpgradeState::Running) {
+            return Ok(Step::Done);
+        }
+        let held = if answer.get("frozen").is_some() { "; the cell is frozen" } else { "" };
+        if let Some(line) = output::upgrade_progress(&upgrade) {
+            waiter.show(line + held);
+        }
+        Ok(Step::RetryAfter(POLL_INTERVAL))
+    };
+    waiter.until(None, goal).await?;
+    Ok(answer)
 }
 
 fn check_complete(upgrade: &Upgrade) -> Result<(), Failure> {

@@ -21,7 +21,6 @@ use super::{
     goal::Goal,
     stop_order::StopOrder,
     targets::{Item, Resolved, Source, resolve},
-    wait::limited,
 };
 use crate::{
     args::{
@@ -31,6 +30,7 @@ use crate::{
         },
         values::names::Target,
     },
+    commands::waiting::limited,
     failure::Failure,
     jobfile,
     output::{counted, printable},

@@ -8,14 +8,15 @@ use api::{
 };
 use model::{error::ErrorCode, job::Job, task::State};
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::wait::{self, Display};
+use super::wait;
 use crate::{
     args::{
         jobs::wait_options::WaitOptions,
         values::{names::Target, times::DurationArg},
     },
+    commands::waiting::{Step, Waiter},
     failure::Failure,
     output::{counted, current_user},
     session::Session,
@@ -87,20 +88,17 @@ async fn until_down(
 ) -> Result<(), Failure> {
     let state = if goal == Goal::Gone { "gone" } else { "stopped" };
     let hint = format!("`covey task ls {}` shows its tasks", target.job);
-    let display = Display::new();
+    let waiter = Waiter::new(format!("{target} is not {state} yet"), hint);
     let mut last = "the cell did not report its state".to_owned();
-    let work = async {
-        while let Some(obstacle) = find_obstacle(goal, target, session).await? {
-            display.show(format!("{target}: {obstacle}"));
-            last = obstacle;
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok::<(), Failure>(())
+    let is_down = async || -> Result<Step, Failure> {
+        let Some(obstacle) = find_obstacle(goal, target, session).await? else { return Ok(Step::Done) };
+        waiter.show(format!("{target}: {obstacle}"));
+        last = obstacle;
+        Ok(Step::RetryAfter(POLL_INTERVAL))
     };
-    let goes_on = format!("{target} is not {state} yet");
-    let late = display.during(wait::limited(timeout, work), &goes_on, &hint).await?;
+    let late = waiter.until(timeout, is_down).await?;
     if let Some(late) = late {
-        return Err(Failure::Unsettled { message: format!("{target} was not {state} {late}: {last}"), hint });
+        return Err(waiter.unsettled(format!("{target} was not {state} {late}: {last}")));
     }
     if session.out.is_json() {
         return Ok(());

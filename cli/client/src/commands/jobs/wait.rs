@@ -6,20 +6,16 @@ mod estimate;
 mod excerpt;
 mod progress;
 
-use std::{io::IsTerminal, ops::ControlFlow, time::Duration};
+use std::{ops::ControlFlow, time::Duration};
 
 use api::{calls, documents::job::JobDetails};
-use indicatif::{ProgressBar, ProgressStyle};
 use ledger::UpdateState;
 use model::{
     error::ErrorCode,
     job::{Job, Kind, document::hide_env, quantity::format_duration},
 };
 use serde_json::{Value, json};
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::Instant;
 
 use self::{
     estimate::{Estimate, Tally},
@@ -27,8 +23,14 @@ use self::{
 };
 use super::goal::time_left;
 use crate::{
-    args::values::times::DurationArg, commands::observe::show::print_urls, document, failure::Failure,
-    output::bar, session::Session,
+    args::values::times::DurationArg,
+    commands::{
+        observe::show::print_urls,
+        waiting::{Step, Waiter},
+    },
+    document,
+    failure::Failure,
+    session::Session,
 };
 
 pub(crate) use self::progress::Target;
@@ -36,9 +38,6 @@ pub(crate) use self::progress::Target;
 /// How long to wait for an active placer that knows the new version.
 const PLACER_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// When progress goes to a file or pipe, a state is printed only if it lasts this long.
-const MIN_STATE_DURATION: Duration = Duration::from_secs(1);
-const MAX_SILENCE: Duration = Duration::from_secs(10);
 /// How long to wait for the ports of a running service, unless the user has set a timeout.
 const CLOSED_PORTS_TIMEOUT: Duration = Duration::from_secs(120);
 const MIN_PORTS_INTERVAL: Duration = Duration::from_millis(2);
@@ -83,15 +82,20 @@ pub(super) async fn settle(
     session: &Session,
 ) -> Result<Value, Failure> {
     let name = &target.job;
-    let display = Display::new();
-    let mut last = None;
     let hint = format!(
         "`covey job show {name}` shows its status; `covey job abort {name}` undoes an update, `covey stop {name}` ends the job"
     );
+    let waiter = Waiter::new(format!("the job {name} continues"), hint);
     let ports_timeout = if timeout.is_some() { Duration::MAX } else { CLOSED_PORTS_TIMEOUT };
-    let work = limited(timeout, follow(&target, ports_timeout, &mut last, &display, session));
-    let late = display.during(work, &format!("the job {name} continues"), &hint).await?;
-    match last {
+    let mut settling = Settling::new(ports_timeout);
+    let goal = async || -> Result<Step, Failure> { settling.check(&target, &waiter, session).await };
+    let ended = tokio::select! {
+        ended = waiter.until(timeout, goal) => ended,
+        () = diagnosis::until_certain(name, target.version, session), if target.kind == Kind::Service => Ok(None),
+    };
+    waiter.clear();
+    let late = ended?;
+    match settling.last {
         Some((mut document, Progress { verdict: Verdict::Settled(how), ports: Ports::Open, .. })) => {
             hide_env(&mut document);
             if !session.out.is_json() {
@@ -100,18 +104,6 @@ pub(super) async fn settle(
             Ok(document)
         }
         last => Err(unsettled(&target, last, late, session).await),
-    }
-}
-
-/// Runs `work` with a time limit. On a timeout, returns the text `within TIME` for an error message.
-pub(crate) async fn limited(
-    time: Option<DurationArg>,
-    work: impl Future<Output = Result<(), Failure>>,
-) -> Result<Option<String>, Failure> {
-    let time = time.map_or(Duration::MAX, |time| time.0);
-    match timeout(time, work).await {
-        Ok(done) => done.map(|()| None),
-        Err(_) => Ok(Some(format!("within {}", humantime::format_duration(time)))),
     }
 }
 
@@ -183,191 +175,73 @@ async fn unsettled(
     Failure::Unsettled { message, hint }
 }
 
-/// Follows a job until it has settled and has had time to open its ports, or until its failure is certain.
-async fn follow(
-    target: &Target,
+/// The goal that a job has settled and has had time to open its ports, or cannot settle.
+struct Settling {
+    /// The job's latest document, and what it means.
+    last: Option<(Value, Progress)>,
+    estimate: Estimate,
+    placer_time_left: Duration,
+    settled_at: Option<Instant>,
     ports_timeout: Duration,
-    last: &mut Option<(Value, Progress)>,
-    display: &Display,
-    session: &Session,
-) -> Result<(), Failure> {
-    tokio::select! {
-        ended = watch_ports(target, ports_timeout, last, display, session) => ended,
-        () = diagnosis::until_certain(&target.job, target.version, session), if target.kind == Kind::Service => Ok(()),
-    }
 }
 
-/// Repeats [`watch()`] while the job is settled but does not accept connections.
-async fn watch_ports(
-    target: &Target,
-    ports_timeout: Duration,
-    last: &mut Option<(Value, Progress)>,
-    display: &Display,
-    session: &Session,
-) -> Result<(), Failure> {
-    let mut settled_at: Option<Instant> = None;
-    loop {
-        watch(target, last, display, session).await?;
-        let Some((_, progress)) = last.as_ref() else { return Ok(()) };
-        let waited = settled_at.get_or_insert_with(Instant::now).elapsed();
-        let keeps_waiting = progress.ports == Ports::Closed && waited < ports_timeout;
-        if !keeps_waiting || !matches!(progress.verdict, Verdict::Settled(_)) {
-            return Ok(());
+impl Settling {
+    fn new(ports_timeout: Duration) -> Self {
+        Settling {
+            last: None,
+            estimate: Estimate::default(),
+            placer_time_left: PLACER_TIMEOUT,
+            settled_at: None,
+            ports_timeout,
         }
-        display.show(format!("{}: {progress}", target.job));
-        sleep((waited / 4).clamp(MIN_PORTS_INTERVAL, MAX_PORTS_INTERVAL)).await;
     }
-}
 
-/// Watches until the target version is settled, or cannot settle. `last` gets each new state.
-async fn watch(
-    target: &Target,
-    last: &mut Option<(Value, Progress)>,
-    display: &Display,
-    session: &Session,
-) -> Result<(), Failure> {
-    let mut left = PLACER_TIMEOUT;
-    let mut decided = false;
-    let began = Instant::now();
-    let mut estimate = Estimate::default();
-    loop {
-        let take = |document| {
+    /// Watches the job until there is a verdict, or until the cell ends its response.
+    async fn check(&mut self, target: &Target, waiter: &Waiter, session: &Session) -> Result<Step, Failure> {
+        let mut decided = false;
+        let take = |document: Value| {
             let details: JobDetails = document::read(&document)?;
             let progress = Progress::of(&details, target);
             decided = progress.verdict != Verdict::InProgress;
             if !decided {
                 let tally = Tally::of(&details);
-                let line = match tally.and_then(|tally| estimate.update(tally, began.elapsed())) {
+                let line = match tally.and_then(|tally| self.estimate.update(tally, waiter.elapsed())) {
                     Some(time_left) => format!("{} ({time_left}): {progress}", target.job),
                     None => format!("{}: {progress}", target.job),
                 };
                 match tally {
-                    Some(tally) => display.show_batch(line, tally),
-                    None => display.show(line),
+                    Some(tally) => waiter.show_with_bar(line, tally.succeeded, tally.total),
+                    None => waiter.show(line),
                 }
             }
-            *last = Some((document, progress));
+            self.last = Some((document, progress));
             Ok(if decided { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         };
-        match session.each_item(calls::Watch { job: target.job.clone() }, take).await {
-            Ok(()) if decided || left.is_zero() => return Ok(()),
+        let watched = session.each_item(calls::Watch { job: target.job.clone() }, take).await;
+        let may_retry = !self.placer_time_left.is_zero();
+        match watched {
+            Ok(()) if decided || !may_retry => {
+                self.placer_time_left = PLACER_TIMEOUT;
+                return Ok(self.check_ports(target, waiter));
+            }
             // The placer has not applied the change yet, or no placer has been elected yet.
             Ok(()) => {}
-            Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NoQuorum && !left.is_zero() => {}
+            Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NoQuorum && may_retry => {}
             Err(why) => return Err(why),
         }
-        sleep(POLL_INTERVAL).await;
-        left = left.saturating_sub(POLL_INTERVAL);
-    }
-}
-
-/// Shows progress on stderr. On a terminal, one line is updated in place. Otherwise, a line is printed for
-/// each state that persists.
-pub(crate) enum Display {
-    Live(ProgressBar),
-    Lines(watch::Sender<Line>),
-}
-
-/// A state for a file or pipe.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Line {
-    text: String,
-    /// How long nothing else is printed after this line.
-    pause: Duration,
-}
-
-impl Display {
-    pub(crate) fn new() -> Self {
-        if !std::io::stderr().is_terminal() {
-            let (lines, shown) = watch::channel(Line::default());
-            tokio::spawn(print_lasting(shown));
-            return Display::Lines(lines);
-        }
-        let bar = bar("{spinner} {wide_msg} {elapsed}");
-        bar.enable_steady_tick(Duration::from_millis(100));
-        Display::Live(bar)
+        self.placer_time_left = self.placer_time_left.saturating_sub(POLL_INTERVAL);
+        Ok(Step::RetryAfter(POLL_INTERVAL))
     }
 
-    pub(crate) fn show(&self, text: String) {
-        self.show_line(Line { text, pause: Duration::ZERO });
-    }
-
-    /// Adds a progress bar on a terminal. A pipe gets fewer lines, because each task that ends changes the state.
-    fn show_batch(&self, text: String, tally: Tally) {
-        if let Display::Live(bar) = self
-            && let Ok(style) = ProgressStyle::with_template("{bar:20} {wide_msg} {elapsed}")
-        {
-            bar.set_length(tally.total);
-            bar.set_position(tally.succeeded);
-            bar.set_style(style);
+    /// Continues the wait while the job is settled but does not accept connections.
+    fn check_ports(&mut self, target: &Target, waiter: &Waiter) -> Step {
+        let Some((_, progress)) = &self.last else { return Step::Done };
+        let waited = self.settled_at.get_or_insert_with(Instant::now).elapsed();
+        let keeps_waiting = progress.ports == Ports::Closed && waited < self.ports_timeout;
+        if !keeps_waiting || !matches!(progress.verdict, Verdict::Settled(_)) {
+            return Step::Done;
         }
-        self.show_line(Line { text, pause: MAX_SILENCE });
-    }
-
-    fn show_line(&self, line: Line) {
-        match self {
-            Display::Live(bar) => bar.set_message(line.text),
-            // A repeated state is not a change, so it must not reset the timer.
-            Display::Lines(lines) if lines.borrow().text == line.text => {}
-            // Sending fails only if the printing task has ended.
-            Display::Lines(lines) => drop(lines.send(line)),
-        }
-    }
-
-    /// Waits for `work`, and then clears the progress display. On Ctrl-C, fails with `goes_on` and `hint`.
-    pub(crate) async fn during<T>(
-        &self,
-        work: impl Future<Output = Result<T, Failure>>,
-        goes_on: &str,
-        hint: &str,
-    ) -> Result<T, Failure> {
-        let ended = tokio::select! {
-            // Polled in this order, so that the signal handler is installed before anything is shown.
-            biased;
-            _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { goes_on: goes_on.into(), hint: hint.into() }),
-            ended = work => ended,
-        };
-        if let Display::Live(bar) = self {
-            bar.finish_and_clear();
-        }
-        ended
-    }
-}
-
-/// Prints each line that stays unchanged for `MIN_STATE_DURATION`. If lines keep changing, prints the latest
-/// one every `MAX_SILENCE`.
-async fn print_lasting(mut lines: watch::Receiver<Line>) {
-    let mut printed = String::new();
-    while lines.changed().await.is_ok() {
-        let silent = Instant::now();
-        while let Ok(changed) = timeout(MIN_STATE_DURATION, lines.changed()).await {
-            match changed {
-                Ok(()) if silent.elapsed() < MAX_SILENCE => {}
-                Ok(()) => break,
-                // The wait is over, and the caller prints the outcome.
-                Err(_) => return,
-            }
-        }
-        let line = lines.borrow_and_update().clone();
-        if line.text != printed {
-            printed = line.text;
-            say!("{printed}");
-            sleep(line.pause).await;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_repeated_line_is_no_change() {
-        let (lines, mut shown) = watch::channel(Line::default());
-        let display = Display::Lines(lines);
-        for (line, is_new) in [("2 left", true), ("2 left", false), ("1 left", true)] {
-            display.show(line.into());
-            assert_eq!(shown.borrow_and_update().has_changed(), is_new, "{line}");
-        }
+        waiter.show(format!("{}: {progress}", target.job));
+        Step::RetryAfter((waited / 4).clamp(MIN_PORTS_INTERVAL, MAX_PORTS_INTERVAL))
     }
 }

@@ -11,11 +11,10 @@ use api::{
 };
 use model::error::ErrorCode;
 use serde_json::Value;
-use tokio::time::sleep;
 
 use crate::{
     args::cell,
-    commands::jobs::wait::{Display, limited},
+    commands::waiting::{Step, Waiter},
     document,
     failure::Failure,
     output::{drain_notes, printable, volumes_moved},
@@ -50,12 +49,11 @@ pub(crate) async fn drain(args: cell::Drain, session: &Session) -> Result<(), Fa
         say!("{}", drain_started_text(&done, move_volumes, wait).trim_end());
     }
     let name = printable(&done.name);
-    let display = Display::new();
     let hint = format!("`covey node ls` shows what is left; `covey node undrain {name}` ends the drain");
-    let work = limited(timeout, until_drained(&done, session, &display));
-    if let Some(within) = display.during(work, &format!("the drain of {name} continues"), &hint).await? {
-        let message = format!("{name} was not drained {within}; the drain continues");
-        return Err(Failure::Unsettled { message, hint });
+    let waiter = Waiter::new(format!("the drain of {name} continues"), hint);
+    let goal = async || -> Result<Step, Failure> { check_drained(&done, &waiter, session).await };
+    if let Some(within) = waiter.until(timeout, goal).await? {
+        return Err(waiter.unsettled(format!("{name} was not drained {within}; the drain continues")));
     }
     if let Some(blocked) = answer.pointer_mut("/drain/blocked") {
         *blocked = Value::Array(Vec::new());
@@ -143,24 +141,22 @@ fn drain_started_text(done: &Drained, moves_volumes: bool, waits: bool) -> Strin
     text
 }
 
-async fn until_drained(drained: &Drained, session: &Session, display: &Display) -> Result<(), Failure> {
+async fn check_drained(drained: &Drained, waiter: &Waiter, session: &Session) -> Result<Step, Failure> {
     let name = printable(&drained.name);
     let ended = |why: &str| Failure::Unsettled {
         message: format!("the drain of {name} is not complete: {why}"),
         hint: "`covey why` shows whether tasks are missing, `covey node ls` the state of the node".into(),
     };
-    loop {
-        let list: List<Node> = session.read(calls::ListNodes {}).await?;
-        match list.items.iter().find(|node| node.id == drained.id) {
-            _ if list.coverage.stale => display.show(format!("{name}: the placer does not answer")),
-            None => return Err(ended("the node was removed")),
-            Some(node) if node.admin.is(AdminState::Drained) => return Ok(()),
-            Some(node) if node.admin.is(AdminState::Active) => return Err(ended("it was cancelled")),
-            Some(node) if node.state.is(NodeState::Gone) => return Err(ended("the node is gone")),
-            Some(node) => display.show(progress(node)),
-        }
-        sleep(POLL_INTERVAL + POLL_INTERVAL_PER_NODE * list.items.len() as u32).await;
+    let list: List<Node> = session.read(calls::ListNodes {}).await?;
+    match list.items.iter().find(|node| node.id == drained.id) {
+        _ if list.coverage.stale => waiter.show(format!("{name}: the placer does not answer")),
+        None => return Err(ended("the node was removed")),
+        Some(node) if node.admin.is(AdminState::Drained) => return Ok(Step::Done),
+        Some(node) if node.admin.is(AdminState::Active) => return Err(ended("it was cancelled")),
+        Some(node) if node.state.is(NodeState::Gone) => return Err(ended("the node is gone")),
+        Some(node) => waiter.show(progress(node)),
     }
+    Ok(Step::RetryAfter(POLL_INTERVAL + POLL_INTERVAL_PER_NODE * list.items.len() as u32))
 }
 
 /// How many tasks are left, and why the first of them cannot leave.

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::{
     args::values::names::TaskName,
-    commands::jobs::wait::Display,
+    commands::waiting::Waiter,
     document,
     failure::Failure,
     output::{self, printable},
@@ -30,7 +30,7 @@ pub(super) async fn verify(task: TaskName, repair: bool, session: &Session) -> R
 
 /// Sends a call and shows its progress. On Ctrl-C, fails with `goes_on` and `hint`.
 async fn ask(call: Call, goes_on: &str, hint: &str, session: &Session) -> Result<Value, Failure> {
-    let display = Display::new();
-    let response = session.ask_with_progress(call, |what, _, _| display.show(printable(what).into_owned()));
-    display.during(response, goes_on, hint).await
+    let waiter = Waiter::new(goes_on, hint);
+    let response = session.ask_with_progress(call, |what, _, _| waiter.show(printable(what).into_owned()));
+    waiter.during(response).await
 }

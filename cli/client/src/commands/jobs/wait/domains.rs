@@ -12,10 +12,14 @@ use api::{
 use ledger::ROOT;
 use model::job::{domain::Route, eligibility::PROXY_CONFIGURATION};
 use serde_json::Value;
-use tokio::time::sleep;
 
-use super::{Display, limited};
-use crate::{args::values::times::DurationArg, failure::Failure, output::printable, session::Session};
+use crate::{
+    args::values::times::DurationArg,
+    commands::waiting::{Step, Waiter},
+    failure::Failure,
+    output::printable,
+    session::Session,
+};
 
 /// Enough to pull the proxy's image and to order a certificate.
 const MAX_WAIT: Duration = Duration::from_secs(60);
@@ -50,21 +54,16 @@ pub(super) async fn until_served(
         say!("hint: an admin can run `covey node label NODE public=true` for each node that they point to");
         return Ok(urls);
     }
-    let display = Display::new();
+    let waiter = Waiter::new("the jobs continue", "`covey why` shows whether the domains work");
     let mut obstacles: Vec<Obstacle> = urls.iter().map(|url| unconfirmed(url)).collect();
-    let work = async {
-        let mut pause = MIN_POLL_INTERVAL;
-        loop {
-            obstacles = find_obstacles(&urls, session).await;
-            let Some(next) = obstacles.iter().find(|it| !it.is_final) else { return Ok::<(), Failure>(()) };
-            display.show(format!("{}: {}", next.url, next.cause));
-            sleep(pause).await;
-            pause = (pause * 2).min(MAX_POLL_INTERVAL);
-        }
+    let goal = async || -> Result<Step, Failure> {
+        obstacles = find_obstacles(&urls, session).await;
+        let Some(next) = obstacles.iter().find(|it| !it.is_final) else { return Ok(Step::Done) };
+        waiter.show(format!("{}: {}", next.url, next.cause));
+        Ok(waiter.back_off(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL))
     };
     let limit = DurationArg(timeout.map_or(MAX_WAIT, |timeout| timeout.0.min(MAX_WAIT)));
-    let hint = "`covey why` shows whether the domains work";
-    display.during(limited(Some(limit), work), "the jobs continue", hint).await?;
+    waiter.until(Some(limit), goal).await?;
     for obstacle in &obstacles {
         say!("note: {} is not ready: {}", obstacle.url, obstacle.cause);
         say!("hint: {}", obstacle.hint);
