@@ -188,7 +188,7 @@ recording: build
 # BINARY=target/dist/covey-amd64 measures the binary of the package. The table of docs/performance.md is saved in target/bench.md.
 bench: build
 	$(needs) bench
-	@cargo build --release --locked --workspace --bin covey-bench --example cycles --example planner --example many_agents --example history_week --example scaling_day
+	@cargo build --release --locked --workspace --bin covey-bench --bin covey-lab --example cycles --example planner --example many_agents --example history_week --example scaling_day
 	@$(AS_ROOT) env COVEY=$(or $(abspath $(BINARY)),$(COVEY)) $(BUILT)/covey-bench --output target/bench.md $(NAME) $(if $(COUNT),--count $(COUNT))
 
 # Like the benchmarks, this looks for the traces in shared/data, here and in each directory above.
@@ -196,7 +196,7 @@ experiments: build
 	$(needs) experiments
 	@above='$(CURDIR)'; \
 	  while [[ -n "$$above" && ! -d "$$above/shared/data" ]]; do above=$${above%/*}; done; \
-	  $(COVEY) simulate experiments "$(or $(DATA),$$above/shared/data)" --plots docs
+	  $(dir $(COVEY))covey-lab simulate experiments "$(or $(DATA),$$above/shared/data)" --plots docs
 
 # All tests of the pure cores and the simulations, optimised and with many seeds. Some property tests are also larger when they are
 # optimised. A failure prints its seed; SEED=N runs only that seed.

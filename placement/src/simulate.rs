@@ -1,22 +1,21 @@
-//! Offline placement (`covey report simulate placement`). Tasks are submitted one by one to an in-memory cell. They
-//! never finish, and each uses its full limit.
+//! A cell without a ledger, whose nodes carry out every command instantly. The planner's tests and the lab's
+//! simulations use it.
 
-mod baseline;
-mod cell;
-pub mod compact;
-pub mod experiments;
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use std::{collections::BTreeMap, str::FromStr};
-
+use ledger::level::LEVEL;
 use model::{
-    ids::BadId,
-    job::{Band, Job},
+    ids::{Generation, JobKey, NodeId, Uid},
+    job::Job,
+    node::NodeInfo,
     resources::Resources,
 };
 
-pub use self::{
-    cell::Cell,
-    compact::{Compaction, compact},
+use crate::{
+    forecast::carry_out,
+    intent::{DesiredJob, Intent},
+    plan::{Plan, PlannedStop, Planner},
+    view::{NodeStatus, NodeView, View},
 };
 
 /// A machine in the simulated cell.
@@ -27,121 +26,125 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
 }
 
-/// A task in the simulated workload.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Task {
-    pub name: String,
-    pub limit: Resources,
-    pub band: Band,
-    pub priority: u32,
-}
-
-/// The placement policy to simulate. Only covey's planner preempts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
-#[strum(serialize_all = "kebab-case")]
-pub enum Policy {
-    Covey,
-    /// The first node with room.
-    FirstFit,
-    /// The node that would have the least left, measured as the mean free share of its resources.
-    BestFit,
-    /// The node that would have the most left.
-    WorstFit,
-}
-
-/// The final placement of the tasks.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outcome {
-    /// The position of each task's node, or `None` if the task is pending.
-    pub nodes: Vec<Option<usize>>,
-    /// How often a task had to leave its node for another task.
+/// A simulated cell. Code that changes `view` must notify `planner`.
+#[derive(Debug, Clone, Default)]
+pub struct Cell {
+    pub intent: Intent,
+    pub view: View,
+    pub planner: Planner,
+    /// How many tasks were preempted, or evicted for prod.
     pub preempted: usize,
+    next: Generation,
 }
 
-impl Policy {
-    /// Every policy.
-    pub const ALL: [Policy; 4] = [Policy::Covey, Policy::FirstFit, Policy::BestFit, Policy::WorstFit];
-
-    /// Returns the policy's name on the command line.
-    pub fn as_str(self) -> &'static str {
-        self.into()
+impl Node {
+    /// Returns the properties that this node would report.
+    pub fn info(&self, id: NodeId) -> NodeInfo {
+        NodeInfo {
+            id,
+            name: self.name.clone(),
+            addr: String::new(),
+            version: String::new(),
+            ledger_level: LEVEL,
+            labels: self.labels.clone(),
+            capacity: self.capacity.clone(),
+            images: Default::default(),
+            volumes: Default::default(),
+            mirrors: Vec::new(),
+            mirror_obstacle: None,
+            failures: Vec::new(),
+            findings: Vec::new(),
+            shutting_down: false,
+            disk_failed: false,
+            network: Default::default(),
+        }
     }
 }
 
-impl FromStr for Policy {
-    type Err = BadId;
-    fn from_str(text: &str) -> Result<Policy, BadId> {
-        let unknown = || BadId::new(text, "a policy: covey, first-fit, best-fit or worst-fit");
-        Policy::ALL.into_iter().find(|policy| policy.as_str() == text).ok_or_else(unknown)
-    }
-}
-
-/// Submits the tasks in order, and calls `progress` after each one.
-pub fn place(nodes: &[Node], tasks: &[Task], policy: Policy, progress: &mut dyn FnMut()) -> Outcome {
-    if policy != Policy::Covey {
-        return baseline::place(nodes, tasks, policy, progress);
-    }
-    let mut cell = Cell::new(nodes);
-    let mut waiting = Vec::new();
-    for (at, task) in tasks.iter().enumerate() {
-        let mut job = Job::new(format!("{at:09}"), task.band, task.limit.clone());
-        job.priority = task.priority;
-        cell.submit("", job);
-        // Only a preemption can free room for pending tasks, so retry them once at the end instead of in
-        // every plan.
-        let pending = cell.settle().pending;
-        waiting.extend(pending.keys().filter_map(|key| cell.withdraw(key.uid)));
-        progress();
-    }
-    waiting.into_iter().for_each(|job| cell.insert(job));
-    cell.settle();
-    let mut placed = vec![None; tasks.len()];
-    for (at, node) in cell.view.nodes.values().enumerate() {
-        node.tasks.keys().for_each(|key| placed[key.uid.index as usize - 1] = Some(at));
-    }
-    Outcome { nodes: placed, preempted: cell.preempted }
-}
-
-impl Outcome {
-    /// Returns the number of tasks that were placed.
-    pub fn placed(&self) -> usize {
-        self.nodes.iter().flatten().count()
+impl Cell {
+    /// Creates a cell in which each node's id is its position in `nodes`.
+    pub fn new(nodes: &[Node]) -> Cell {
+        let live = |(id, node): (NodeId, &Node)| {
+            let name = node.name.clone();
+            let info = Some(node.info(id));
+            (id, NodeView { name, info, status: NodeStatus::Live, ..NodeView::default() })
+        };
+        let nodes = (0..).map(NodeId).zip(nodes).map(live).collect();
+        Cell { view: View { nodes, ..View::default() }, ..Cell::default() }
     }
 
-    /// Returns the number of tasks that were not placed.
-    pub fn pending(&self) -> usize {
-        self.nodes.len() - self.placed()
+    /// Creates a job. Uid indexes are assigned consecutively from 1.
+    pub fn submit(&mut self, owner: &str, job: Job) -> Uid {
+        self.intent.applied += 1;
+        let uid = Uid { cell: 0, index: self.intent.applied, part: 0 };
+        let key = JobKey { owner: owner.into(), name: job.name.clone() };
+        self.insert(Arc::new(DesiredJob::without_document(key, uid, job)));
+        uid
     }
 
-    /// Returns the number of nodes with at least one task.
-    pub fn nodes_used(&self) -> usize {
-        self.nodes.iter().flatten().collect::<std::collections::BTreeSet<_>>().len()
+    /// Adds or replaces a job, and notifies the planner.
+    pub fn insert(&mut self, job: Arc<DesiredJob>) {
+        self.planner.job_changed(&job.key);
+        self.intent.insert(job);
     }
 
-    /// Returns the share of each resource that is stranded, that is, free on nodes where another resource is
-    /// exhausted. A resource is exhausted when less remains than the smallest request for it.
-    pub fn stranded(&self, nodes: &[Node], tasks: &[Task]) -> BTreeMap<String, f64> {
-        let mut free: Vec<Resources> = nodes.iter().map(|node| node.capacity.clone()).collect();
-        let mut least: BTreeMap<&str, u64> = BTreeMap::new();
-        for (task, node) in tasks.iter().zip(&self.nodes) {
-            node.iter().for_each(|at| free[*at].sub(&task.limit));
-            for (name, amount) in task.limit.0.iter().filter(|(_, amount)| **amount > 0) {
-                least.entry(name).and_modify(|least| *least = (*least).min(*amount)).or_insert(*amount);
+    /// Deletes a job.
+    pub fn withdraw(&mut self, uid: Uid) -> Option<Arc<DesiredJob>> {
+        let key = self.intent.by_uid(uid)?.key.clone();
+        self.planner.job_changed(&key);
+        self.intent.remove(&key)
+    }
+
+    /// Computes the next plan without carrying it out.
+    pub fn plan(&mut self) -> Plan {
+        self.planner.plan(&self.intent, &self.view)
+    }
+
+    /// Carries out plans until one is empty, and returns that one.
+    pub fn settle(&mut self) -> Plan {
+        loop {
+            let plan = self.plan();
+            self.view.reserved_for = plan.reservations.keys().copied().collect();
+            if plan.is_empty() {
+                return plan;
+            }
+            self.carry_out(&plan);
+        }
+    }
+
+    /// Carries out a plan, then evicts tasks as if prod used its full limits.
+    pub fn carry_out(&mut self, plan: &Plan) {
+        let victims = plan.victims().map(|victim| victim.key);
+        self.preempted += victims.collect::<std::collections::BTreeSet<_>>().len();
+        for id in carry_out(&mut self.view, plan, &mut self.next) {
+            self.planner.node_changed(id);
+            while let Some(eviction) = self.reclaim(id) {
+                self.preempted += 1;
+                carry_out(&mut self.view, &eviction, &mut self.next);
             }
         }
-        let stranded = |name: &str| -> f64 {
-            let lacks_other = |(node, free): &(&Node, &Resources)| {
-                let mut others =
-                    least.iter().filter(|(other, _)| **other != name && node.capacity.get(other) > 0);
-                others.any(|(other, least)| free.get(other) < *least)
-            };
-            nodes
-                .iter()
-                .zip(&free)
-                .filter(lacks_other)
-                .fold(0.0, |sum, (_, free)| sum + free.get(name) as f64)
-        };
-        let capacity: Resources = nodes.iter().map(|node| &node.capacity).sum();
-        capacity.0.iter().map(|(name, all)| (name.clone(), stranded(name) / (*all).max(1) as f64)).collect()
+    }
+
+    /// Carries out a plan, and leaves the tasks that run in reclaimed resources on their nodes.
+    pub fn carry_out_without_evictions(&mut self, plan: &Plan) {
+        for id in carry_out(&mut self.view, plan, &mut self.next) {
+            self.planner.node_changed(id);
+        }
+    }
+
+    /// Plans the next eviction on an overcommitted node: the largest task with the lowest priority.
+    fn reclaim(&self, id: NodeId) -> Option<Plan> {
+        let node = self.view.nodes.get(&id)?;
+        let limits = node.allocations.limits();
+        let (short, ..) = node.info.as_ref()?.capacity.first_shortage(&limits)?;
+        let holders = node
+            .tasks
+            .values()
+            .filter(|copy| !copy.band.is_prod() && copy.alloc.is_none() && copy.request.get(short) > 0);
+        let victim = holders.min_by_key(|copy| (copy.priority, Reverse(copy.request.get(short))))?;
+        let key = victim.key;
+        let generation = victim.generation;
+        let stop = PlannedStop { node: id, key, generation, reason: String::new(), if_down: false };
+        Some(Plan { stops: Vec::from([stop]), ..Plan::default() })
     }
 }

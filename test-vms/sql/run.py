@@ -32,6 +32,10 @@ def covey(host, *args):
     return json.loads(lab("exec", host, "--", "covey", *args, "--json"))
 
 
+def simulate(*args):
+    return json.loads(lab("simulate", *args, "--json"))
+
+
 def sql(host, *args):
     answer = covey(host, "sql", "--timeout", f"{TIMEOUT_S}s", *args)
     return [[item[name] for name in answer["columns"]] for item in answer["items"]], answer["missing"]
@@ -104,11 +108,11 @@ def exports(host, minutes, events, scratch):
     assert sorted((row["node"], row["time_s"], row["text"]) for row in lines) == expected
 
     counted = [row for row in minutes if not row.task.in_alloc]
-    replayed = covey(host, "simulate", "overcommit", "--policy", "covey", "--trace", export("trace", "trace.csv", "--step", "5m"))
+    replayed = simulate("overcommit", "--policy", "covey", "--trace", export("trace", "trace.csv", "--step", "5m"))
     assert (replayed["rows"], replayed["nodes"]) == (len({(row.task, row.time_s // 300) for row in counted}), 5), replayed
     at_s = counted[0].time_s + 80
     then = export("cell", "then", "--at", time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(at_s)))
-    packed = covey(host, "simulate", "placement", "--nodes", then / "nodes.csv", "--tasks", then / "tasks.csv")
+    packed = simulate("placement", "--nodes", then / "nodes.csv", "--tasks", then / "tasks.csv")
     ran = [row for row in counted if row.time_s == at_s - 20 and row.slots & 4]
     assert packed["nodes"] == 5 and packed["placed"] > 0, packed
     with (then / "tasks.csv").open() as file:

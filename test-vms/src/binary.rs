@@ -30,6 +30,15 @@ pub fn client() -> Result<PathBuf> {
     path.canonicalize().map_err(Error::file("find", &path))
 }
 
+/// Returns the `covey-lab` that cargo built alongside the running program.
+///
+/// # Errors
+/// Fails if it has not been built.
+pub fn lab() -> Result<PathBuf> {
+    let path = build_directory()?.join("covey-lab");
+    path.canonicalize().map_err(Error::file("find", &path))
+}
+
 /// The directory in which cargo puts the programs of this profile. Test programs are in its subdirectory `deps`.
 fn build_directory() -> Result<PathBuf> {
     let mut path = env::current_exe().map_err(Error::file("find", "the running program"))?;

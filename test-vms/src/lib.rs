@@ -4,7 +4,8 @@
 //! - `lab::Lab` creates several hosts, forms a cell on them and injects faults.
 //! - `vm::Vm` runs a script in a virtual machine with its own kernel.
 //!
-//! This crate only runs the built `covey` binary, as users do. It must not link the product's crates.
+//! Hosts only run the built `covey` binary, as users do. Only the offline simulations (`simulate`) link the
+//! product's crates, and only pure ones.
 
 pub mod binary;
 pub mod cgroups;
@@ -19,6 +20,7 @@ pub mod node;
 pub mod process;
 pub mod programs;
 pub mod random;
+pub mod simulate;
 pub mod steady_load;
 pub mod threads;
 pub mod usage;

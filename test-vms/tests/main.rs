@@ -12,6 +12,7 @@ mod nfs;
 mod package;
 mod scenarios;
 mod signed;
+mod simulate;
 mod stock_images;
 mod tenant_pools;
 mod vm;

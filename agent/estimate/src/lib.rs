@@ -2,8 +2,8 @@
 //! them together.
 //!
 //! This crate is pure: time, samples and profiles are passed in, and it must not know about the cell's nodes
-//! or about cgroups. Each agent feeds an [`Estimator`]. [`replay()`] runs a trace through the same code and
-//! through policies from the literature, to compare them.
+//! or about cgroups. Each agent feeds an [`Estimator`]. `covey-lab simulate overcommit` runs a trace through
+//! the same code and through policies from the literature, to compare them.
 //!
 //! - `need` defines the estimate, `Need`. `docs/resources.md` explains it for operators.
 //! - `profile` defines `JobProfile`, the past usage of a job's tasks. It seeds the estimate of new tasks on
@@ -14,34 +14,26 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod advice;
-mod baseline;
 pub mod count;
 mod departed;
 mod estimator;
 mod histogram;
 mod need;
-mod oracle;
-mod policy;
+mod preset;
 mod profile;
-pub mod replay;
 pub mod request;
 mod saved_state;
 mod series;
-mod snapshot;
 #[cfg(test)]
 mod tests;
-mod trace;
 
 pub use self::{
     estimator::{Estimator, EstimatorState, PresentTask},
     histogram::{HALF_LIFE_MS, Histogram},
     need::{Need, Settings},
-    policy::{Policy, Preset, UnknownPolicy},
+    preset::Preset,
     profile::{JobProfile, MEMORY_WINDOW_MS, UsualUsage},
-    replay::{MAX_VIOLATION_RATE, PolicyScore, Replay, replay},
     saved_state::{EstimatorClock, ReadStateError, SavedState},
-    snapshot::{EstimatedTask, final_reservations},
-    trace::{Trace, TraceError, TraceRow},
 };
 
 /// An amount of CPU and one of memory.

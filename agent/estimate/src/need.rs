@@ -5,7 +5,7 @@
 //!
 //! A task's age is how long the task and the earlier tasks of its job have been measured.
 
-use super::policy::Preset;
+use super::preset::Preset;
 
 /// The estimator's parameters, which are the same for all workloads.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used)]
-//! Properties of the estimator. The quality of its forecasts is tested in `tests/overcommit`.
+//! Properties of the estimator. The quality of its forecasts is tested in `test-vms/tests/overcommit`.
 
 use std::sync::Arc;
 

@@ -53,6 +53,8 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
             "zstd",
         ],
     ),
+    // The lab runs the binary. Its simulations link only pure crates.
+    ("test-vms", &["covey-client", "agent", "gossip", "tokio"]),
     // Only the CLI may contain the Starlark interpreter.
     ("agent", &["render", "starlark"]),
 ];

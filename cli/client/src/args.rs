@@ -15,7 +15,6 @@ pub mod nodes;
 pub(crate) mod nouns;
 pub(crate) mod observe;
 pub(crate) mod short_forms;
-pub(crate) mod simulate;
 pub(crate) mod suggestions;
 pub(crate) mod tasks;
 pub mod values;

@@ -12,7 +12,6 @@ pub(crate) mod nodes;
 pub(crate) mod observe;
 mod several_cells;
 pub(crate) mod signals;
-pub(crate) mod simulate;
 pub(crate) mod tasks;
 mod volumes;
 mod waiting;
@@ -36,7 +35,6 @@ use crate::{
     args::{
         self, Cli, Global, Verb,
         nouns::{Cell, Job, Node, Report, Task, User},
-        simulate::Simulate,
     },
     context::{LOCAL, endpoint::Endpoint},
     failure::Failure,
@@ -86,9 +84,6 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
             node,
             out,
         ))?,
-        Verb::Report(Report::Simulate(Simulate::Overcommit(args))) => simulate::overcommit(&args, out),
-        Verb::Report(Report::Simulate(Simulate::Placement(args))) => simulate::placement(&args, out),
-        Verb::Report(Report::Simulate(Simulate::Experiments(args))) => simulate::experiments(&args, out),
         Verb::Cell(Cell::Context(args::cell::Context::Ls)) => context::list(out),
         Verb::Cell(Cell::Context(args::cell::Context::Use { name })) => context::select(&name, out),
         verb => {
@@ -405,8 +400,6 @@ fn describe_user(verb: &User) -> String {
 
 async fn request_report(verb: Report, session: &Session) -> Result<(), Failure> {
     match verb {
-        // `run` handles this: it sends no request.
-        Report::Simulate(_) => Ok(()),
         Report::Events(args) => events::events(args, session).await,
         Report::Sql(args) => show::sql(args, session).await,
         Report::Export(args) => export::export(args, session).await,
@@ -428,8 +421,5 @@ fn describe_report(verb: &Report) -> String {
         Report::Top(_) => "show live usage".into(),
         Report::Usage(args) => format!("show usage by {}", args.by),
         Report::Audit(_) => "show the audit log".into(),
-        Report::Simulate(Simulate::Overcommit(_)) => "simulate overcommit".into(),
-        Report::Simulate(Simulate::Placement(_)) => "simulate placement".into(),
-        Report::Simulate(Simulate::Experiments(_)) => "simulate experiments".into(),
     }
 }

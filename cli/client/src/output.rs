@@ -4,14 +4,11 @@ pub(crate) mod access;
 pub(crate) mod backups;
 pub(crate) mod cell;
 pub(crate) mod details;
-pub(crate) mod experiments;
 mod grid;
 pub(crate) mod images;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
 pub(crate) mod observe;
-pub(crate) mod overcommit;
-pub(crate) mod packing;
 mod progress;
 mod table;
 pub(crate) mod tasks;
@@ -80,8 +77,6 @@ pub(crate) use self::{
         whatif::{more, whatif},
         why::{diagnosis, fit, rollback_note, why, why_job, why_no_tasks},
     },
-    overcommit::{overcommit, scored_resource},
-    packing::{Packing, packing},
     progress::bar,
     tasks::{
         copy::copied,

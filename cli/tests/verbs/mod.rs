@@ -11,7 +11,4 @@ mod render;
 mod run;
 mod secret_prompt;
 mod show;
-mod simulate;
-mod simulate_experiments;
-mod simulate_placement;
 mod wait;

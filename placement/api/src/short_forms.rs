@@ -33,7 +33,6 @@ pub const SHORT_FORMS: &[(&str, &str)] = &[
     ("render", "job render"),
     ("resume", "job resume"),
     ("schema", "job schema"),
-    ("simulate", "report simulate"),
     ("snapshot", "cell snapshot"),
     ("sql", "report sql"),
     ("stack", "job stack"),

@@ -11,7 +11,6 @@ use super::{
     jobs::{select::Rm, show::Ps, stack, update, wait::Proceed},
     nodes::install::Invite,
     observe::{alerts, sql, usage, whatif},
-    simulate,
     tasks::attach,
 };
 use crate::args::{jobs::wait_options::effect_options, values::names::TaskName};
@@ -239,7 +238,4 @@ pub(crate) enum Report {
     Audit(access::Audit),
     Sql(sql::Sql),
     Export(sql::Export),
-    /// Run simulations offline, without an agent
-    #[command(subcommand, after_help = "Example: covey report simulate overcommit --trace week.csv")]
-    Simulate(simulate::Simulate),
 }

@@ -4,6 +4,7 @@ use std::{fs, path::Path, process::Stdio};
 
 use serde_json::{Value, json};
 
+use super::simulate;
 use crate::{
     access::{User, cell, done, until},
     support::{self, node::Node},
@@ -126,12 +127,9 @@ fn what_really_ran_is_summed_and_replays_in_both_simulations() {
     let [nodes, tasks] = ["then/nodes.csv", "then/tasks.csv"].map(path);
     assert!(fs::read_to_string(&nodes).unwrap().contains(",2000,1024,"));
     assert!(fs::read_to_string(&tasks).unwrap().contains("root/web/2,250,32,batch,120\n"));
-    assert_eq!(
-        node.json(&["simulate", "placement", "--json", "--nodes", &nodes, "--tasks", &tasks])["placed"],
-        3
-    );
+    assert_eq!(simulate(&["placement", "--nodes", &nodes, "--tasks", &tasks])["placed"], 3);
     let written = node.json(&["export", "trace", "--json", "-o", &path("trace.csv")]);
-    let replayed = node.json(&["simulate", "overcommit", "--json", "--trace", &path("trace.csv")]);
+    let replayed = simulate(&["overcommit", "--trace", &path("trace.csv")]);
     assert!(
         replayed["rows"] == written["rows"] && written["rows"].as_u64() >= Some(3),
         "{written} {replayed}"

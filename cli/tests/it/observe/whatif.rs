@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 
 use serde_json::json;
 
+use super::simulate;
 use crate::support::node::Node;
 
 fn job(name: &str, priority: u32) -> String {
@@ -116,7 +117,7 @@ fn a_snapshot_answers_as_the_cell_did() {
     }
     let as_it_is = format!("whatif --snapshot {saved}");
     assert_says(&node, &as_it_is, "1 now, 1 then");
-    let packing = node.json(&["simulate", "placement", "--snapshot", &saved, "--json"]);
+    let packing = simulate(&["placement", "--snapshot", &saved]);
     assert_eq!([&packing["placed"], &packing["pending"]], [1, 1]);
 
     let text = std::fs::read_to_string(&saved).unwrap();

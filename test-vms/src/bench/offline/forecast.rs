@@ -1,4 +1,4 @@
-//! The quality of a node's forecast on real traces. Runs `covey simulate overcommit`; `docs/resources.md` explains the results.
+//! The quality of a node's forecast on real traces. Runs `covey-lab simulate overcommit`; `docs/resources.md` explains the results.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -54,7 +54,7 @@ const TRACES: [Trace; 3] = [
     },
 ];
 
-/// The result of `covey simulate overcommit`.
+/// The result of `covey-lab simulate overcommit`.
 #[derive(Deserialize)]
 struct Simulated {
     items: Vec<Score>,
@@ -105,7 +105,7 @@ fn simulate(trace: &Path) -> Result<Simulated> {
     let writer = unpacked.reopen().map_err(Error::file("open", unpacked.path()))?;
     // With `--force`, xz copies a file that is not compressed.
     output(Command::new("xz").args(["--decompress", "--stdout", "--force"]).arg(trace).stdout(writer))?;
-    let mut command = Command::new(binary::covey()?);
+    let mut command = Command::new(binary::lab()?);
     command.args(["simulate", "overcommit", "--json", "--policy", "covey", "--trace"]).arg(unpacked.path());
     serde_json::from_str(&output(&mut command)?).map_err(Error::context("parse the simulation's result"))
 }

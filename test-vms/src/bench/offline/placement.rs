@@ -1,4 +1,4 @@
-//! Speed and packing of the planner. Runs the example `planner` and `covey simulate placement`.
+//! Speed and packing of the planner. Runs the example `planner` and `covey-lab simulate placement`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -96,7 +96,7 @@ fn find_openb() -> Option<PathBuf> {
     std::env::current_dir().ok()?.ancestors().map(|above| above.join(OPENB)).find(|dir| dir.exists())
 }
 
-/// The result of `covey simulate placement --compact`.
+/// The result of `covey-lab simulate placement --compact`.
 #[derive(Deserialize)]
 struct Simulated {
     placed: f64,
@@ -106,7 +106,7 @@ struct Simulated {
 
 fn openb(dir: &Path) -> Result<[Row; 3]> {
     let simulate = |policy: &str| -> Result<Simulated> {
-        let mut command = Command::new(binary::covey()?);
+        let mut command = Command::new(binary::lab()?);
         command.args(["simulate", "placement", "--compact", "--json", "--policy", policy]);
         command.arg("--nodes").arg(dir.join("nodes.csv")).arg("--tasks").arg(dir.join("tasks.csv"));
         serde_json::from_str(&output(&mut command)?).map_err(Error::context("parse the simulation's result"))

@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use test_vms::lab::Nat;
 
+use crate::simulate::Simulate;
 use crate::units;
 
 const TOUR: &str = "\
 Creates hosts on this machine, with an agent on each and one covey cell, for tests and experiments
-with failures. Needs root.
+with failures. Needs root, except for `simulate`.
 
 Examples:
   covey-lab up --hosts 5                   create hosts h1 to h5 and form a cell
@@ -55,6 +56,7 @@ pub(crate) enum Verb {
         json: bool,
     },
     Add(Add),
+    Simulate(Simulate),
     /// Remove the lab and everything that belongs to it, also after a crash or an interrupted `up`
     Down,
     /// Run a command on a host, in the directory /

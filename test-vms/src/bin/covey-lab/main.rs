@@ -19,6 +19,7 @@ mod add;
 mod args;
 mod exec;
 mod image;
+mod simulate;
 mod status;
 mod units;
 mod up;
@@ -97,6 +98,7 @@ fn run(name: &str, verb: Verb) -> Result<ExitCode> {
         Verb::Supervise { host, args } => lab()?.supervise(&host, &args)?,
         Verb::Guest { dir } => return Ok(guest::init(&dir)),
         Verb::PassOn { command } => return Ok(guest::exec(command)),
+        Verb::Simulate(command) => return Ok(simulate::simulate(&command)),
         Verb::Image { file } => image::image(&lab()?, &file)?,
     }
     Ok(ExitCode::SUCCESS)

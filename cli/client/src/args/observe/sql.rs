@@ -40,7 +40,7 @@ pub(crate) struct Sql {
 /// WHAT is a table of `covey report sql` (events, usage, band_usage, daily), a statement, `trace` or `cell`. Rows of a table have no
 /// particular order. An Avro file contains its schema.
 ///
-/// `trace` is the usage of all tasks for `covey report simulate overcommit`. `cell` writes nodes.csv and tasks.csv for `covey report simulate
+/// `trace` is the usage of all tasks for `covey-lab simulate overcommit`. `cell` writes nodes.csv and tasks.csv for `covey-lab simulate
 /// placement` into a directory: the nodes and tasks that ran at one moment of the last week.
 #[derive(Debug, Args)]
 #[command(

@@ -7,10 +7,6 @@ use model::{
     error::{ErrorCode, Refusal},
     version::is_earlier_major,
 };
-use placement::{
-    intent::Intent,
-    simulate::{Node, Task},
-};
 use serde::Deserialize;
 use wire::snapshot::{CellSnapshot, FORMAT, MAX_SNAPSHOT_BYTES, SnapshotHeader};
 
@@ -54,30 +50,4 @@ pub(crate) fn parse(bytes: &[u8], path: &Path) -> Result<CellSnapshot, Refusal> 
     let known = known.filter(|snapshot| snapshot.ledger.level <= runtime::ledger_level());
     let newer = format!("has the newer format of covey {}", version.escape_debug());
     known.ok_or_else(|| invalid(newer, Some("use that version")))
-}
-
-/// Extracts the input for `covey report simulate placement`: the nodes that have reported, and the tasks that should
-/// run, oldest job first.
-pub(crate) fn workload(snapshot: CellSnapshot) -> (Vec<Node>, Vec<Task>) {
-    let CellSnapshot { ledger, reports, .. } = snapshot;
-    let mut nodes = Vec::new();
-    for mut node in reports.into_iter().map(|report| report.node) {
-        node.labels.extend(ledger.roster.get(&node.id).into_iter().flat_map(|member| member.labels.clone()));
-        // Drop the taint, because simulated tasks have no constraints and so cannot tolerate it.
-        node.labels.remove(model::job::eligibility::TAINT);
-        nodes.push(Node { name: node.name, capacity: node.capacity, labels: node.labels });
-    }
-    nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    let mut jobs: Vec<_> = Intent::read(&ledger, &Intent::default()).jobs.into_values().collect();
-    jobs.sort_by_key(|job| job.uid());
-    let mut tasks = Vec::new();
-    for wanted in jobs.iter().filter(|job| !job.record.queued) {
-        tasks.extend(wanted.indexes().filter_map(|index| {
-            let job = wanted.job_of(index).ok().filter(|job| job.alloc.is_none())?;
-            let name = format!("{}/{index}", wanted.key);
-            let limit = wanted.request(index);
-            Some(Task { name, limit, band: job.band, priority: job.priority })
-        }));
-    }
-    (nodes, tasks)
 }

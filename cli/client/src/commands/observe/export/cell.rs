@@ -1,5 +1,5 @@
-//! `covey report export cell`: writes the nodes and tasks recorded at one point in time as input files for `covey
-//! report simulate placement`.
+//! `covey report export cell`: writes the nodes and tasks recorded at one point in time as input files for
+//! `covey-lab simulate placement`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
