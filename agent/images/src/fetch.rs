@@ -19,6 +19,7 @@ use tokio::{
     task::{JoinSet, spawn_blocking},
     time::sleep,
 };
+use tracing::Instrument;
 use wire::images::ImageName;
 
 use self::{
@@ -204,7 +205,8 @@ impl Images {
             let images = self.clone();
             let name = name.to_string();
             let phase = phase.clone();
-            transfers.spawn(async move { images.transfer(&name, blob, from, &phase).await });
+            transfers
+                .spawn(async move { images.transfer(&name, blob, from, &phase).await }.in_current_span());
         }
         let mut leases = Vec::new();
         let mut failed = None;

@@ -45,6 +45,7 @@ use tokio::{
     task::AbortHandle,
     time::{Instant, sleep_until, timeout_at},
 };
+use tracing::{Instrument, debug_span};
 use wire::{SessionId, ToAgent};
 
 /// The task that owns the placer's core, its lease, and its sessions with the agents.
@@ -326,20 +327,25 @@ impl PlacerLoop {
         match step {
             LeaseStep::Propose => self.activate(),
             LeaseStep::Activate(activation) => {
-                locked(&self.commits).reset();
-                self.cell.record_placer(Acting { node: self.cell.me(), activation });
-                self.journal.node("placer", "acts as the placer from now on".to_string());
-                let ledger = self.cell.state();
-                self.unreached.extend(ledger.roster.keys());
-                self.core.set_gather_timeout(gather_timeout_ms(&self.cell));
-                self.event(PlacerEvent::Activated { activation, ledger }).await;
-                self.update_round_trips();
-                let earlier = (*self.services.borrow().list).clone();
-                self.event(PlacerEvent::EarlierServices(earlier)).await;
-                self.events(self.liveness.member_events()).await;
+                self.take_over(activation).instrument(debug_span!("failover", ?activation)).await;
             }
             LeaseStep::Deactivate => self.deactivate(),
         }
+    }
+
+    /// Begins to act as the placer.
+    async fn take_over(&mut self, activation: Activation) {
+        locked(&self.commits).reset();
+        self.cell.record_placer(Acting { node: self.cell.me(), activation });
+        self.journal.node("placer", "acts as the placer from now on".to_string());
+        let ledger = self.cell.state();
+        self.unreached.extend(ledger.roster.keys());
+        self.core.set_gather_timeout(gather_timeout_ms(&self.cell));
+        self.event(PlacerEvent::Activated { activation, ledger }).await;
+        self.update_round_trips();
+        let earlier = (*self.services.borrow().list).clone();
+        self.event(PlacerEvent::EarlierServices(earlier)).await;
+        self.events(self.liveness.member_events()).await;
     }
 
     /// Commits this node's activation. When `propose` returns, the index of the activation is in the ledger's

@@ -21,6 +21,7 @@ use model::{
     volume::VolumeKey,
 };
 use oci::container::delete_tree;
+use tracing::{Instrument, debug_span};
 use wire::backups::{BackupResponse, Step};
 
 use super::{Backups, Cancel, Claim, contents, detached, document, process, store, unexpected};
@@ -62,7 +63,9 @@ pub(super) async fn run_claimed(
     step: Step,
     by: Option<Principal>,
 ) -> Result<BackupResponse, Refusal> {
-    detached(backups, |backups, cancel| async move {
+    let span = debug_span!("backup", volume = %index, user = by.as_ref().map(|user| user.0.as_str()));
+    let run_step = |backups: Arc<Backups>, cancel: Cancel| async move {
+        tracing::debug!("the step begins");
         let _claim = claim;
         let local = LocalStep { backups, index, by, cancel };
         if let Step::Files(request) = step {
@@ -84,8 +87,8 @@ pub(super) async fn run_claimed(
         let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
         local.record(&step, &done);
         done
-    })
-    .await
+    };
+    detached(backups, |backups, cancel| run_step(backups, cancel).instrument(span)).await
 }
 
 /// Deletes the copy of a failed move. Returns true instead if a task has used the copy, or is about to.

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, fmt};
 
 use oci_image::digest::Digest;
 use tokio::sync::watch;
+use tracing::{Instrument, debug_span};
 
 use crate::{FetchError, Images, format_bytes, join_names, locked};
 
@@ -85,8 +86,9 @@ impl Images {
         let (phase, watched) = watch::channel(FetchPhase::Locating);
         fetches.insert(self.fetch_key(digest), phase.clone());
         let images = self.clone();
+        let span = debug_span!(parent: None, "pull", image = name, %digest);
         let name = name.to_string();
-        tokio::spawn(async move { images.run_fetch(&name, digest, phase).await });
+        tokio::spawn(async move { images.run_fetch(&name, digest, phase).await }.instrument(span));
         watched
     }
 
@@ -107,6 +109,7 @@ impl Images {
     }
 
     async fn run_fetch(&self, name: &str, digest: Digest, phase: watch::Sender<FetchPhase>) {
+        tracing::debug!("the fetch begins");
         let mut leases = Vec::new();
         let result = {
             let mut work = std::pin::pin!(self.fetch_with_retry(name, digest, &phase, &mut leases));

@@ -69,6 +69,8 @@ impl PlacerLoop {
         if self.lease.activation().is_some() {
             silent_machine::probe_dead(&events, &self.cell, &self.tell);
         }
+        let _span =
+            tracing::debug_span!("plan", ledger = self.cell.state().applied, events = events.len()).entered();
         let mut orders = Orders::new();
         for action in self.run_core(events) {
             match action {
@@ -84,6 +86,9 @@ impl PlacerLoop {
                 PlacerAction::ViewChanged => self.changed.send_modify(|n| *n += 1),
                 PlacerAction::SetTimer { mono_ms } => self.wake = Some(instant_at(mono_ms)),
             }
+        }
+        for (node, messages) in &orders {
+            tracing::debug!(%node, count = messages.len(), "the plan has orders");
         }
         orders
     }

@@ -20,6 +20,9 @@ impl PlacerLoop {
         {
             return;
         }
+        if let Command::Mirror(step) = &command {
+            tracing::debug!(volume = %step.key, change = ?step.change, "the placer proposes a step of a mirror");
+        }
         let event = match command {
             Command::Thaw { .. } => Some(of_cell("thawed", "the freeze has expired".into())),
             _ => self.failed_update(&command).or_else(|| self.ended_attempt(&command)),
