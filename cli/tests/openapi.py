@@ -257,6 +257,7 @@ def refusals():
     call("DELETE", "/registries/{registry}", status=404)
     call("DELETE", TASK + "/volumes", name="none", status=404)
     call("POST", "/nodes/{node}/prune", node="none", status=404)
+    assert call("POST", "/nodes/{node}/log-level", {"level": "info"})["for_ms"] > 0
     call("DELETE", "/nodes/{node}", status=409)
     assert not call("POST", "/nodes/{node}/promote")["changed"]
     call("POST", "/nodes/{node}/demote", status=409)

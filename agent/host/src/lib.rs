@@ -8,6 +8,7 @@ pub mod budget;
 pub mod clock;
 pub mod compact;
 pub mod lanes;
+pub mod log_level;
 pub mod own_thread;
 pub mod private_files;
 pub mod reserved_file;

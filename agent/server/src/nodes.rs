@@ -2,6 +2,7 @@
 
 mod invite;
 mod leave;
+mod log_level;
 pub(crate) mod orphans;
 pub(crate) mod roster;
 mod shutdown;

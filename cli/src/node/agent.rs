@@ -117,15 +117,26 @@ pub(crate) fn exe() -> Result<PathBuf, Failure> {
 }
 
 /// Logs to stderr. `COVEY_LOG` overrides `level`: a level, or filters in the syntax of `tracing`.
-pub(crate) fn log_to_stderr(level: &str) {
-    let filter = EnvFilter::try_from_env("COVEY_LOG")
-        // openraft logs every step at `info`, and quinn_udp warns about each address that it cannot send to.
-        .unwrap_or_else(|_| EnvFilter::new(format!("{level},openraft=off,quinn_udp=error")));
+pub(crate) fn log_to_stderr(level: &'static str) {
+    let configured = move || EnvFilter::try_from_env("COVEY_LOG").unwrap_or_else(|_| log_filter(level));
     let colour = anstream::AutoStream::choice(&io::stderr()) != anstream::ColorChoice::Never;
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
+    let subscriber = tracing_subscriber::fmt()
+        .with_env_filter(configured())
         .with_writer(io::stderr)
         .with_ansi(colour)
         .with_target(false)
-        .init();
+        .with_filter_reloading();
+    let handle = subscriber.reload_handle();
+    subscriber.init();
+    host::log_level::register(Box::new(move |level: Option<tracing::Level>| {
+        let filter = level.map_or_else(configured, |level| log_filter(level.as_str()));
+        if let Err(why) = handle.reload(filter) {
+            tracing::warn!("cannot change the log level: {why}");
+        }
+    }));
+}
+
+fn log_filter(level: &str) -> EnvFilter {
+    // openraft logs every step at `info`, and quinn_udp warns about each address that it cannot send to.
+    EnvFilter::new(format!("{level},openraft=off,quinn_udp=error"))
 }

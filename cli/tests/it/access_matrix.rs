@@ -154,6 +154,7 @@ const CALLS: &str = r#"
 {"tasks": {"stop_here": {JOB}}}
 {"nodes": {"invite": {"address": "none"}}}
 {"nodes": {"prune_node": {"node": "none"}}}
+{"nodes": {"set_log_level": {"node": "none", "level": "debug"}}}
 {"cell": {"show_upgrade": {}}}
 {"cell": {"show_propagation": {}}}
 {"cell": {"upload_binary": {"digest": "none", "bytes": 0}}}

@@ -158,6 +158,31 @@ fn the_next_agent_knows_which_tasks_are_ready() {
     end(agent, Signal::SIGTERM);
 }
 
+#[testing::needs(root, tools)]
+#[test]
+fn the_log_level_of_a_running_agent_can_be_raised() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let log = dir.join("stderr");
+    let running = agent(dir).env_remove("COVEY_LOG").stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
+    let logged = |text: &str| fs::read_to_string(&log).unwrap().contains(text);
+    crate::access::until("the agent listens", || logged("is listening on"));
+    assert!(!logged("DEBUG"));
+    let nodes = json(dir, &["node", "ls", "--json"]);
+    let name = nodes["items"][0]["name"].as_str().unwrap();
+    assert!(covey(dir, &["node", "log-level", name, "debug"]).status.success());
+    assert!(logged("DEBUG"));
+    end(running, Signal::SIGTERM);
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn the_log_level_is_set_through_any_node() {
+    let temp = tempfile::tempdir().unwrap();
+    let (nodes, _) = crate::access::cell(temp.path(), &["n1", "n2"]);
+    assert_eq!(nodes[0].json(&["node", "log-level", "n2", "debug", "--json"])["name"], "n2");
+}
+
 /// The names of all parts of an agent, from its log.
 fn parts(dir: &Path) -> Vec<String> {
     let mut agent = agent(dir);

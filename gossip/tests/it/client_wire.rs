@@ -268,6 +268,7 @@ fn about_the_cell() -> Vec<Call> {
         Call::from(calls::RemoveNode { node: "n2".into(), leaves: false, force: false }),
         Call::from(calls::RemoveNode { node: "n2".into(), leaves: true, force: false }),
         Call::from(calls::PruneNode { node: Some("n2".into()) }),
+        Call::from(calls::SetLogLevel { node: "n2".into(), level: api::documents::node::LogLevel::Debug }),
         Call::from(calls::ChangeWorker { node: "n2".into(), change: calls::WorkerChange::Demote }),
         Call::from(calls::Drain { node: "n2".into(), on: true, leaves: false, deadline_ms: None }),
         Call::from(calls::Drain { node: "n2".into(), on: true, leaves: false, deadline_ms: Some(5000) }),

@@ -11,7 +11,7 @@ use api::{
         cell::{Cell, freeze::FreezeChanged, recovery::Recovered, rotation::Rotation},
         doctor::Doctor,
         images::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
-        node::{Drained, Labelled, Left, Node, Pruned, Removed, RoleChanged},
+        node::{Drained, Labelled, Left, LogLevel, LogLevelSet, Node, Pruned, Removed, RoleChanged},
         usage::{Top, Usage},
         whatif::{More, WhatIf},
         why::Fit,
@@ -178,6 +178,8 @@ pub(super) fn changes() -> Vec<Route> {
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Capacity(capacity) }),
         route!(POST "/v1/nodes/{node}/prune", "Stops orphaned containers on a node's host", () -> Pruned,
             |c| calls::PruneNode { node: c.path("node")? }),
+        route!(POST "/v1/nodes/{node}/log-level", "Changes the log level of a node's agent for 30 minutes", (level: LogLevel) -> LogLevelSet,
+            |c| calls::SetLogLevel { node: c.path("node")?, level }),
         route!(DELETE "/v1/nodes/{node}", "Permanently removes a node that is gone", (
             /// Removes the node even if it is alive.
             force: bool = false,

@@ -4,6 +4,7 @@ pub(crate) mod freeze;
 pub(crate) mod recovery;
 pub(crate) mod upgrades;
 
+use api::documents::node::LogLevel;
 use clap::{Args, Subcommand};
 use ledger::{Role, access::grants::RIGHTS};
 use model::network::Ipv4Net;
@@ -315,6 +316,23 @@ pub(crate) enum Node {
         #[arg(value_name = "NODE")]
         name: Option<String>,
     },
+    /// Change how much a node's agent logs, for 30 minutes
+    ///
+    /// After that time, or when it restarts, the agent returns to its configured level.
+    #[command(after_help = "Example: covey node log-level n2 debug")]
+    #[command(args = effect_options())]
+    LogLevel {
+        /// Name of the node
+        #[arg(value_name = "NODE")]
+        name: String,
+        /// The level: info or debug
+        #[arg(value_name = "LEVEL", value_parser = parse_log_level)]
+        level: LogLevel,
+    },
+}
+
+fn parse_log_level(text: &str) -> Result<LogLevel, String> {
+    serde_json::from_value(text.into()).map_err(|_| "must be info or debug".into())
 }
 
 /// Remove this node from its cell

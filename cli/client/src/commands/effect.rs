@@ -68,6 +68,7 @@ impl Effect {
             | Verb::Task(_)
             | Verb::Volume(Volume::Backup { .. } | Volume::RmFiles { .. })
             | Verb::Node(Node::Leave(_) | Node::Manage(cell::Node::Shutdown | cell::Node::Prune { .. }))
+            | Verb::Node(Node::Manage(cell::Node::LogLevel { .. }))
             | Verb::Cell(Cell::Snapshot(Snapshot::Save(_)) | Cell::Manage(cell::CellVerb::Rotate(_)))
             | Verb::Cell(Cell::Recover(Recover { verb: None | Some(RecoverVerb::Trust { .. }), .. })) => {
                 Effect::OnReturn

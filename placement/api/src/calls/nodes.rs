@@ -14,10 +14,13 @@ use super::{
 use crate::{
     WhatIfCall,
     access::{Audited, Need, Verb},
-    bounds::{Bounded, Checked, LABELS, MAX_NAME, MAX_REGISTRY},
+    bounds::{Bounded, Checked, LABELS, MAX_NAME, MAX_REGISTRY, fixed_size},
     documents::{
         List,
-        node::{Drained, Invited, Labelled, Left, Node, Pruned, Removed, RoleChanged, ShutDown},
+        node::{
+            Drained, Invited, Labelled, Left, LogLevel, LogLevelSet, Node, Pruned, Removed, RoleChanged,
+            ShutDown,
+        },
     },
     observe::summary::NodeOverview,
 };
@@ -127,6 +130,17 @@ calls! {
         on_removed_node: true,
     }
 
+    /// Changes the log level of a node's agent for a limited time.
+    pub struct SetLogLevel {
+        /// A name or an id.
+        node: String [MAX_NAME],
+        level: LogLevel,
+    } -> LogLevelSet {
+        route: Stream<()>,
+        verb: Verb::new("node log-level", Need::Admin, Audited::AtEnd),
+        action: |call, action| action.with(&call.node).with(call.level),
+    }
+
     /// Promotes or demotes a node, or sets the capacity of a worker.
     pub struct ChangeWorker {
         /// A name or an id.
@@ -163,6 +177,8 @@ calls! {
         on_removed_node: true,
     }
 }
+
+fixed_size!(LogLevel);
 
 /// A change of a node's role, or of a worker's capacity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

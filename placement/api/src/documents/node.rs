@@ -246,6 +246,25 @@ pub struct ShutDown {
     pub stopped: usize,
 }
 
+/// How much an agent logs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+#[schemars(inline)]
+pub enum LogLevel {
+    Info,
+    Debug,
+}
+
+/// The output of `covey node log-level`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct LogLevelSet {
+    pub name: String,
+    /// After this time, the agent returns to its configured level.
+    pub for_ms: u64,
+}
+
 /// The output of `covey node invite`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

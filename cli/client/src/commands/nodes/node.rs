@@ -2,7 +2,9 @@
 
 use api::{
     calls::{self, WorkerChange},
-    documents::node::{Invited, Labelled, Left, Orphan, Pruned, Removed, RoleChanged, ShutDown},
+    documents::node::{
+        Invited, Labelled, Left, LogLevel, LogLevelSet, Orphan, Pruned, Removed, RoleChanged, ShutDown,
+    },
 };
 
 use crate::{
@@ -48,6 +50,7 @@ pub(crate) async fn node(verb: Node, session: &Session) -> Result<(), Failure> {
         Node::Demote { name } => role(name, WorkerChange::Demote, session).await,
         Node::Capacity { name, capacity } => role(name, WorkerChange::Capacity(capacity.0), session).await,
         Node::Prune { name } => prune(name, session).await,
+        Node::LogLevel { name, level } => set_log_level(name, level, session).await,
         Node::Shutdown => shut_down(session).await,
     }
 }
@@ -114,6 +117,13 @@ async fn prune(node: Option<String>, session: &Session) -> Result<(), Failure> {
     })
 }
 
+async fn set_log_level(node: String, level: LogLevel, session: &Session) -> Result<(), Failure> {
+    let text = |done: &LogLevelSet| {
+        format!("{} logs at the level {level} for {} minutes", printable(&done.name), done.for_ms / 60_000)
+    };
+    session.show(calls::SetLogLevel { node, level }, text).await
+}
+
 async fn shut_down(session: &Session) -> Result<(), Failure> {
     if !session.is_local() {
         return Err(Failure::local_only(
@@ -177,6 +187,7 @@ pub(crate) fn describe(verb: &Node) -> String {
         Node::Demote { name } => format!("demote {name}"),
         Node::Capacity { name, .. } => format!("set the capacity of {name}"),
         Node::Shutdown => "prepare the shutdown of this node".into(),
+        Node::LogLevel { name, .. } => format!("set the log level of {name}"),
         Node::Prune { .. } => "stop orphaned containers".into(),
     }
 }
