@@ -14,7 +14,10 @@ use std::{
 use bytes::Bytes;
 use model::ids::NodeId;
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{
+        mpsc::{self, error::TrySendError},
+        watch,
+    },
     task::JoinSet,
     time::{Instant, sleep, sleep_until},
 };
@@ -22,6 +25,7 @@ use tokio::{
 use crate::{
     membership::{Distance, Input, InvalidMessage, MemberState, Membership, Output},
     peer::{Members, Peer},
+    surprise::Surprise,
     tls::Credentials,
     transport::{BindError, Event, Stream, StreamKind, Transport},
 };
@@ -261,7 +265,12 @@ impl MembershipLoop {
             }
             // If the agent falls behind, drop the stream rather than block, so that the node still counts as
             // alive.
-            other => drop(self.incoming.try_send(other)),
+            other => {
+                static DROPPED: Surprise = Surprise::new();
+                if let Err(TrySendError::Full(_)) = self.incoming.try_send(other) {
+                    DROPPED.warn("the agent is falling behind: requests from the network are dropped");
+                }
+            }
         }
     }
 
@@ -330,7 +339,10 @@ impl MembershipLoop {
         if !nonsense || self.changes.capacity() > MAX_EVENTS / 2 {
             // If the queue is full, the event is dropped rather than blocking failure detection. `members`
             // stays up to date.
-            let _ = self.changes.try_send(changes);
+            static DROPPED: Surprise = Surprise::new();
+            if let Err(TrySendError::Full(_)) = self.changes.try_send(changes) {
+                DROPPED.warn("the agent is falling behind: membership events are dropped");
+            }
         }
     }
 }

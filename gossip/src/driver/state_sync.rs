@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::membership::StateSync;
+use crate::{membership::StateSync, surprise::Surprise};
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{MemberState, NodeId, Peer, Stream, StreamKind, Transport};
@@ -37,7 +37,12 @@ pub(super) async fn ask(transport: Transport, with: Peer, local: LocalState, see
 
 pub(super) async fn answer(from: NodeId, mut stream: Stream, local: LocalState, seen: Seen) {
     let talk = async {
-        let StateSync::Compare { digest } = stream.read().await.ok()?? else { return None };
+        let StateSync::Compare { digest } = stream.read().await.ok()?? else {
+            static UNEXPECTED: Surprise = Surprise::new();
+            UNEXPECTED
+                .warn(format_args!("node {from} began a sync of the members with an unexpected message"));
+            return None;
+        };
         if digest == local.digest {
             stream.write(&StateSync::Same).await.ok()?;
         } else {
