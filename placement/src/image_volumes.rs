@@ -108,10 +108,9 @@ impl SubmittedJob<'_> {
     fn before_rename(&self) -> Option<Earlier> {
         let stack = self.job.task.container.stack.as_ref()?;
         let dropped = self.ledger.jobs_of(&self.key.owner).filter(|(key, record)| {
-            record.document["stack"] == **stack
+            record.stored().stack() == Some(stack.as_str())
                 && !self.together.contains(&key.name)
-                && record.document["task"]["image"].as_str().map(repository)
-                    == Some(repository(&self.job.task.image))
+                && record.stored().image().map(repository) == Some(repository(&self.job.task.image))
         });
         dropped.filter_map(|(key, _)| self.earlier(key)).find_map(|mut earlier| {
             earlier.volumes.retain(|_, name| is_added(name));

@@ -459,7 +459,7 @@ impl DesiredJob {
     /// Whether the job file sets `update.stages`. Without it, only changes that restart tasks are rolled out
     /// in stages.
     pub(crate) fn names_stages(&self) -> bool {
-        self.record.document.get("update").is_some_and(|update| update.get("stages").is_some())
+        self.record.stored().has_stages()
     }
 
     fn is_first_stage(&self, update: &Update) -> bool {

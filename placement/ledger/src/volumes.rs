@@ -289,8 +289,7 @@ impl Ledger {
         let mut names = BTreeSet::new();
         for (name, record) in self.jobs_of(&key.job.owner).filter(|(_, record)| !record.is_ended()) {
             let is_own = name.base() == key.job;
-            let mut tables = model::job::document::task_tables(&record.document);
-            let borrows = tables.any(|table| table["volumes_of"] == *key.job.name);
+            let borrows = record.stored().borrows_volumes_of(&key.job.name);
             if !is_own && !borrows && record.open_update().is_none() {
                 continue;
             }
@@ -314,8 +313,7 @@ impl Ledger {
             return Some(key.clone());
         }
         self.jobs_of(&key.job.owner).filter(|_| key.index == 0).find_map(|(job, record)| {
-            let mut tables = model::job::document::task_tables(&record.document);
-            let borrows = tables.any(|table| table["volumes_of"] == *key.job.name);
+            let borrows = record.stored().borrows_volumes_of(&key.job.name);
             let index = record.desired_indexes().next().filter(|_| borrows)?;
             Some(VolumeKey { job: job.clone(), index })
         })

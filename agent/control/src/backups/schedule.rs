@@ -165,9 +165,7 @@ pub(crate) async fn run(backups: Arc<Backups>) {
 }
 
 fn schedules(ledger: &Ledger, volumes: &Volumes, is_placer: bool) -> BTreeMap<Target, Calendar> {
-    let record = |job: &JobKey| {
-        ledger.jobs.get(job).filter(|it| !it.is_ended() && it.document.get("backup").is_some())
-    };
+    let record = |job: &JobKey| ledger.jobs.get(job).filter(|it| !it.is_ended() && it.stored().has_backup());
     let of_index = |(job, index): (JobKey, u32)| {
         let schedule =
             record(&job).filter(|record| index < record.count())?.job().ok()?.backup.schedule.clone()?;

@@ -67,7 +67,7 @@ pub(crate) async fn problems(
 
 /// Finds the job's routes on which the proxy gets no responses, and reports a missing proxy.
 pub(crate) async fn route_problems(examiner: &Examiner, job: &JobKey, asker: &str) -> Vec<NameProblem> {
-    let has_domain = examiner.cell.state().jobs.get(job).is_some_and(|it| !it.document["domain"].is_null());
+    let has_domain = examiner.cell.state().jobs.get(job).is_some_and(|it| it.stored().has_domain());
     if !has_domain {
         return Vec::new();
     }

@@ -6,7 +6,7 @@ use api::JobDocument;
 use ledger::Ledger;
 use model::{
     ids::{JobKey, Principal},
-    job::document::task_tables,
+    job::document::StoredJob,
     obstacle::format_amount,
     resources::MEMORY,
 };
@@ -84,5 +84,5 @@ pub(super) async fn limit_notes(cx: &Context<'_>, documents: &[JobDocument]) -> 
 }
 
 fn has_max(document: &JobDocument) -> bool {
-    task_tables(document.json()).any(|task| task["cpu"].get("max").or(task["memory"].get("max")).is_some())
+    StoredJob::new(document.json()).has_resource_max()
 }

@@ -2,12 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{
-    error::Refusal,
-    ids::JobKey,
-    job::{document::items, network::Allowed},
-    util::text::nearest,
-};
+use model::{error::Refusal, ids::JobKey, job::document::StoredJob, util::text::nearest};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -56,8 +51,7 @@ impl Ledger {
 }
 
 fn allowed_owners(document: &Value) -> BTreeSet<String> {
-    let entries = items(document, "allow").filter_map(|text| text.as_str()?.parse::<Allowed>().ok());
-    entries.filter_map(|entry| entry.owner().map(String::from)).collect()
+    StoredJob::new(document).allowed().iter().filter_map(|entry| entry.owner().map(String::from)).collect()
 }
 
 /// Why the ledger rejects a job's `allow`.

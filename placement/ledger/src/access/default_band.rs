@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use model::{
     ids::{JobKey, Principal},
-    job::{Band, document::band_in},
+    job::{Band, document::StoredJob},
 };
 use serde_json::Value;
 
@@ -38,7 +38,7 @@ struct Chooser<'a> {
     ledger: &'a Ledger,
     owner: &'a str,
     /// The submitted documents, by name.
-    together: BTreeMap<&'a str, &'a Value>,
+    together: BTreeMap<&'a str, StoredJob<'a>>,
     obstacle: Option<Obstacle>,
 }
 
@@ -54,24 +54,25 @@ impl Ledger {
         let chooser = Chooser {
             ledger: self,
             owner,
-            together: documents.iter().map(|&document| (name_in(document), document)).collect(),
+            together: documents.iter().copied().map(StoredJob::new).map(|job| (job.name(), job)).collect(),
             obstacle: self.production_obstacle(principal, owner, now_ms),
         };
         let mut completed = BTreeMap::new();
         let mut lowered = Vec::new();
         for (position, &document) in documents.iter().enumerate() {
-            if !document.is_object() || is_written(document) {
+            let job = StoredJob::new(document);
+            if !document.is_object() || job.chooses_band() {
                 continue;
             }
-            let set = chooser.alloc_set(document);
-            let band = chooser.band(set.unwrap_or(document));
-            let set_priority = set.and_then(|set| set["priority"].as_u64());
+            let set = chooser.alloc_set(job);
+            let band = chooser.band(set.unwrap_or(job));
+            let set_priority = set.and_then(StoredJob::priority);
             let priority = set_priority.filter(|priority| *priority < u64::from(band.default_priority()));
-            if band == band_in(document) && priority.is_none() {
+            if band == job.band() && priority.is_none() {
                 continue;
             }
-            if set.is_none() && chooser.stored(name_in(document)).is_none() {
-                lowered.push(name_in(document));
+            if set.is_none() && chooser.stored(job.name()).is_none() {
+                lowered.push(job.name());
             }
             let mut document = document.clone();
             document["band"] = band.as_str().into();
@@ -99,27 +100,26 @@ impl Ledger {
 
 impl Chooser<'_> {
     /// Returns the document of the owner's job with this name. A job that has ended starts afresh.
-    fn stored(&self, name: &str) -> Option<&Value> {
+    fn stored(&self, name: &str) -> Option<StoredJob<'_>> {
         let key = JobKey { owner: self.owner.into(), name: name.into() };
         let record = self.ledger.jobs.get(&key).filter(|record| !record.is_ended())?;
-        let document: &Value = &record.document;
-        Some(document)
+        Some(record.stored())
     }
 
-    fn alloc_set(&self, document: &Value) -> Option<&Value> {
-        let name = document["alloc"].as_str()?;
+    fn alloc_set(&self, job: StoredJob<'_>) -> Option<StoredJob<'_>> {
+        let name = job.alloc()?;
         self.together.get(name).copied().or_else(|| self.stored(name))
     }
 
     /// Returns the band of an alloc set, or of a job outside any set.
-    fn band(&self, document: &Value) -> Band {
-        if is_written(document) {
-            return band_in(document);
+    fn band(&self, job: StoredJob<'_>) -> Band {
+        if job.chooses_band() {
+            return job.band();
         }
-        match self.stored(name_in(document)) {
-            Some(stored) => band_in(stored),
+        match self.stored(job.name()) {
+            Some(stored) => stored.band(),
             None if self.obstacle.is_some() => Band::Batch,
-            None => band_in(document),
+            None => job.band(),
         }
     }
 
@@ -143,12 +143,4 @@ impl Chooser<'_> {
             "{jobs} the band batch and can be evicted, because {reason}, then run `covey set {owner}/{job} band=production`"
         ))
     }
-}
-
-fn is_written(document: &Value) -> bool {
-    !document["band"].is_null() || !document["priority"].is_null()
-}
-
-fn name_in(document: &Value) -> &str {
-    document["name"].as_str().unwrap_or_default()
 }

@@ -12,7 +12,7 @@ use model::{
     job::{
         Job, Template,
         container::{Container, Source},
-        document::task_tables,
+        document::StoredJob,
     },
 };
 use serde_json::Value;
@@ -289,10 +289,7 @@ pub(super) fn rights_inside(container: &Container) -> Vec<String> {
 /// Returns the job's own name, the jobs whose volumes or namespaces it uses, and its alloc set. Two jobs that
 /// have one of these names in common can share files.
 pub(super) fn links(key: &JobKey, document: &Value) -> BTreeSet<String> {
-    let others = task_tables(document)
-        .flat_map(|task| [&task["volumes_of"], &task["sidecar_of"]])
-        .chain([&document["alloc"]]);
-    others.filter_map(Value::as_str).chain([base_name(&key.name)]).map(String::from).collect()
+    StoredJob::new(document).linked_jobs().chain([base_name(&key.name)]).map(String::from).collect()
 }
 
 fn links_of_versions(key: &JobKey, record: &JobRecord) -> BTreeSet<String> {

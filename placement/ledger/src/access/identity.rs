@@ -7,7 +7,6 @@ use model::{
     ids::{Principal, fingerprint},
     job::document::identity_in,
 };
-use serde_json::Value;
 
 use super::{
     api_tokens::revoked,
@@ -20,8 +19,7 @@ impl Ledger {
     pub(crate) fn job_with_identity(&self, principal: &Principal) -> Option<&JobRecord> {
         let task = principal.task()?;
         let record = self.jobs.get(&task.job).filter(|record| record.uid == task.uid)?;
-        let has_identity =
-            matches!(record.document.get("identity"), Some(Value::Bool(true) | Value::Array(_)));
+        let has_identity = record.stored().has_identity();
         let is_removed = self.removed_users.contains(&Principal(task.job.owner));
         (has_identity && !is_removed).then_some(&**record)
     }

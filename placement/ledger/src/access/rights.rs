@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use model::{
     error::Refusal,
     ids::{JobKey, Principal},
-    job::{Band, Job},
+    job::{Band, Job, document::StoredJob},
 };
 use serde_json::Value;
 
@@ -17,10 +17,11 @@ use crate::{Command, Ledger, Right, role::Role, wording::excerpt};
 /// # Errors
 /// Returns `invalid` if the document names another cell.
 pub fn check_cell_name(document: &Value, cell: &str) -> Result<(), Refusal> {
-    let Some(wanted) = document["cell"].as_str().filter(|wanted| !wanted.eq_ignore_ascii_case(cell)) else {
+    let stored = StoredJob::new(document);
+    let Some(wanted) = stored.cell().filter(|wanted| !wanted.eq_ignore_ascii_case(cell)) else {
         return Ok(());
     };
-    let job = excerpt(document["name"].as_str().unwrap_or_default());
+    let job = excerpt(stored.name());
     let message =
         format!("job {job} is meant for the cell `{}`, but this is the cell `{cell}`", excerpt(wanted));
     Err(Refusal::invalid(message)

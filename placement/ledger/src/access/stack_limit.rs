@@ -44,7 +44,7 @@ impl Ledger {
     fn is_in_stack(&self, job: &JobKey, stack: &str) -> bool {
         let job = job.base();
         if let Some(record) = self.jobs.get(&job) {
-            return record.document["stack"].as_str() == Some(stack);
+            return record.stored().stack() == Some(stack);
         }
         has_prefix(&job.name, stack, '-')
             && self.volumes.of_job(&job).all(|(_, volume)| volume.stack.as_deref() == Some(stack))

@@ -17,10 +17,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{
-    Answer, Ledger, Rejection, Role, Sealed, answer::CHANGED, context::Context, jobs::record::routes_in,
-    wording::excerpt,
-};
+use crate::{Answer, Ledger, Rejection, Role, Sealed, answer::CHANGED, context::Context, wording::excerpt};
 
 /// Maximum number of routes in the cell. Each proxy holds all routes and certificates in memory.
 pub const MAX_CELL_ROUTES: usize = 1_000;
@@ -220,7 +217,7 @@ impl Ledger {
         let mut owners: BTreeMap<String, &str> = BTreeMap::new();
         for (key, record) in jobs {
             let job = record.job().ok();
-            for route in routes_in(&record.document) {
+            for route in Route::all_in(&record.document) {
                 let first_owner = *owners.entry(route.name.clone()).or_insert(key.owner.as_str());
                 if first_owner == key.owner {
                     let port = job.as_ref().and_then(|job| record.port_of_route(job, &route));
@@ -245,7 +242,7 @@ impl Ledger {
     pub(crate) fn authorize_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
         let mut cached = None;
         for &(key, document) in jobs {
-            for route in routes_in(document) {
+            for route in Route::all_in(document) {
                 let taken: &Vec<JobRoute> = cached.get_or_insert_with(|| self.routes());
                 let above = taken.iter().filter(|it| is_within(&route.name, &it.route.name));
                 let nearness = |it: &&JobRoute| {
@@ -280,8 +277,10 @@ impl Ledger {
 
     /// Checks that these jobs' routes stay within the limits and do not conflict with other jobs.
     pub(crate) fn check_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
-        let mut new =
-            jobs.iter().flat_map(|&(key, document)| routes_in(document).map(move |it| (key, it))).peekable();
+        let mut new = jobs
+            .iter()
+            .flat_map(|&(key, document)| Route::all_in(document).map(move |it| (key, it)))
+            .peekable();
         if new.peek().is_none() {
             return Ok(());
         }
@@ -289,7 +288,7 @@ impl Ledger {
         let mut taken = Vec::new();
         for key in index.with_domain.keys().filter(|key| jobs.iter().all(|&(own, _)| own != *key)) {
             let Some(record) = self.jobs.get(key) else { continue };
-            taken.extend(routes_in(&record.document).map(|route| (key.clone(), route, record.stopped)));
+            taken.extend(Route::all_in(&record.document).map(|route| (key.clone(), route, record.stopped)));
         }
         for (key, route) in new {
             for (other, theirs, is_stopped) in &taken {

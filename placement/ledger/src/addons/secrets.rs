@@ -7,7 +7,6 @@ use model::{
     ids::{CellId, JobKey, Principal},
     job::{
         Job, Template,
-        document::task_tables,
         domain::Route,
         files::{SECRET_NAME_RULE, is_secret_name},
         name::is_label,
@@ -15,7 +14,6 @@ use model::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::{
     Answer, CurrentDocument, EarlierValue, JobRecord, Ledger, Rejection,
@@ -114,11 +112,6 @@ impl Secrets {
     }
 }
 
-/// Whether a job has the key `files` or `secrets`.
-fn has_files(document: &Value) -> bool {
-    task_tables(document).any(|table| table.get("files").is_some() || table.get("secrets").is_some())
-}
-
 /// Returns a job's distinct task templates.
 fn templates(job: &Job) -> impl Iterator<Item = &Template> {
     let overrides: BTreeMap<_, _> = job.overrides.values().map(|task| (Arc::as_ptr(task), &**task)).collect();
@@ -127,7 +120,7 @@ fn templates(job: &Job) -> impl Iterator<Item = &Template> {
 
 /// The names of the secrets that a job's document needs.
 fn secrets_in(document: &CurrentDocument) -> Vec<String> {
-    let job = has_files(document).then(|| document.job().ok()).flatten();
+    let job = document.stored().has_files().then(|| document.job().ok()).flatten();
     let names =
         job.as_deref().into_iter().flat_map(templates).flat_map(|task| task.container.files.secret_names());
     names.map(ToString::to_string).collect()
@@ -162,7 +155,7 @@ impl JobRecord {
 
     /// The indexes that a new value of the secret restarts (PROTOCOL fresh-secrets).
     fn restarted_by(&self, secret: &str) -> Vec<u32> {
-        let job = (!self.is_batch() && has_files(&self.document)).then(|| self.job().ok()).flatten();
+        let job = (!self.is_batch() && self.stored().has_files()).then(|| self.job().ok()).flatten();
         let Some(job) = job else { return Vec::new() };
         let restarting: Vec<_> = templates(&job).filter(|t| t.container.files.restarts_for(secret)).collect();
         let restarts = |index: &u32| restarting.iter().any(|task| core::ptr::eq(*task, job.template(*index)));

@@ -28,9 +28,9 @@ impl Ledger {
             if before.is_some_and(|before| before.version == record.version) {
                 continue;
             }
-            if let Some(name) = record.document["alloc"].as_str() {
+            if let Some(name) = record.stored().alloc() {
                 sets.insert(JobKey { owner: key.owner.clone(), name: name.into() });
-            } else if record.document["kind"] == "alloc" {
+            } else if record.stored().is_alloc_set() {
                 let band = |record: &JobRecord| record.job().ok().map(|job| job.band);
                 if before.is_some_and(|before| band(before) != band(record)) {
                     return Err(AllocReason::BandChanged { key: (*key).clone() }.into());
@@ -46,9 +46,9 @@ impl Ledger {
 
     /// The alloc set for which the tasks of a job wait, if it exists.
     pub(crate) fn alloc_set_of(&self, job: &JobKey) -> Option<JobKey> {
-        let name = self.jobs.get(job).filter(|record| !record.is_ended())?.document["alloc"].as_str()?;
+        let name = self.jobs.get(job).filter(|record| !record.is_ended())?.stored().alloc()?;
         let set = JobKey { owner: job.owner.clone(), name: name.into() };
-        (self.jobs.get(&set)?.document["kind"] == "alloc").then_some(set)
+        self.jobs.get(&set)?.stored().is_alloc_set().then_some(set)
     }
 
     /// Refuses to shrink an alloc set that counts against a quota. An alloc keeps its old size while its
@@ -69,7 +69,7 @@ impl Ledger {
             return Err(AllocReason::NoSet { key: key.clone() }.into());
         };
         let records = self.jobs_of(&key.owner).map(|(_, record)| record);
-        let inside = records.filter(|record| record.document["alloc"] == key.name.as_str());
+        let inside = records.filter(|record| record.stored().alloc() == Some(key.name.as_str()));
         let jobs: Vec<Arc<Job>> = inside.filter_map(parse).take(MAX_JOBS_IN_SET + 1).collect();
         if jobs.len() > MAX_JOBS_IN_SET {
             return Err(AllocReason::TooManyJobs { key: key.clone() }.into());

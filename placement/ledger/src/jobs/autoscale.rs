@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use model::{
     ids::{JobKey, Uid},
-    job::{document::MAX_COUNT, scaling::ScaleReason},
+    job::scaling::ScaleReason,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -49,9 +49,7 @@ impl JobRecord {
     /// Returns the counts that autoscaling may choose, or `None` if the count is a number. The range is never empty. It
     /// starts at 1 or more, because a sleeping task keeps its index.
     pub fn count_range(&self) -> Option<RangeInclusive<u32>> {
-        let table = self.document.get("count").filter(|count| count.is_object())?;
-        let bound = |key: &str| table[key].as_u64().unwrap_or(1).clamp(1, MAX_COUNT.into()) as u32;
-        Some(bound("min")..=bound("max").max(bound("min")))
+        self.stored().count_range()
     }
 
     /// Whether the job has a range, but `covey scale` has fixed its count.

@@ -12,10 +12,8 @@ use model::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::{
-    gang::is_gang,
     submit_all::first_state,
     update::{Update, UpdateState},
 };
@@ -67,11 +65,11 @@ impl Ledger {
                 self.jobs.insert(key.clone(), Arc::new(record));
                 Ok(answer)
             }
-            Some(record) if kind(&record.document) != kind(document) => {
-                Err(JobReason::KindChanged { key: key.clone(), kind: kind(&record.document).to_string() }
+            Some(record) if record.stored().kind() != document.stored().kind() => {
+                Err(JobReason::KindChanged { key: key.clone(), kind: record.stored().kind().to_string() }
                     .into())
             }
-            Some(record) if is_gang(&record.document) != is_gang(document) => {
+            Some(record) if record.stored().is_gang() != document.stored().is_gang() => {
                 Err(JobReason::GangChanged { key: key.clone() }.into())
             }
             Some(record) => {
@@ -109,7 +107,7 @@ impl Ledger {
             Some(index) => {
                 record.check_has_tasks(key)?;
                 record.has(key, index)?;
-                if is_gang(&record.document) {
+                if record.stored().is_gang() {
                     return Err(JobReason::StopOfMember { key: key.clone(), index }.into());
                 }
                 // Another index takes its place in the stage, so this one comes back with the old version.
@@ -172,7 +170,7 @@ impl Ledger {
             record.has(key, index)?;
         }
         // A gang restarts only as a whole.
-        let index = index.filter(|_| !is_gang(&record.document));
+        let index = index.filter(|_| !record.stored().is_gang());
         let indexes: Vec<u32> = match index {
             Some(index) if record.has_succeeded(index) => {
                 return Err(JobReason::IndexSucceeded { key: key.clone(), index }.into());
@@ -222,7 +220,7 @@ impl Ledger {
         if has_range && count > record.count().max(1) && record.keeps_data() {
             return Err(JobReason::PinWithData { key: key.clone(), count }.into());
         }
-        if is_gang(&record.document) && record.is_finished() {
+        if record.stored().is_gang() && record.is_finished() {
             return Err(JobReason::ScaleOfEndedGang { key: key.clone() }.into());
         }
         if count > record.count() && (record.is_finished() || record.count() == 0) {
@@ -309,10 +307,6 @@ fn check_expected(expect: &Expect, key: &JobKey, record: Option<&JobRecord>) -> 
         }
         (Expect::Version { .. }, Some(_)) => Ok(()),
     }
-}
-
-fn kind(document: &Value) -> &str {
-    document.get("kind").and_then(Value::as_str).unwrap_or("service")
 }
 
 impl JobRecord {

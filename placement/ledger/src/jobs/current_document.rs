@@ -8,7 +8,7 @@ use std::{
 
 use model::job::{
     DocumentError, Job,
-    document::{expands_when_parsed, set_count, with_job_settings},
+    document::{StoredJob, expands_when_parsed, set_count, with_job_settings},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -57,6 +57,11 @@ impl CurrentDocument {
         let mut json = self.value();
         set_count(&mut json, count);
         CurrentDocument::with_job(json, self.job().ok().filter(|job| job.count == count))
+    }
+
+    /// Gives access to single keys, without parsing the job.
+    pub fn stored(&self) -> StoredJob<'_> {
+        StoredJob::new(&self.0.json)
     }
 
     /// Returns a copy of the JSON.

@@ -5,7 +5,6 @@ use derive_more::Display;
 use model::task::{Cause, Exit};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::{BatchFailure, Completion, JobRecord, context::Context};
 
@@ -55,10 +54,6 @@ pub enum GangEnd {
     /// The job has another count, or a version that needs a restart.
     #[display("the job was changed")]
     Changed,
-}
-
-pub(crate) fn is_gang(document: &Value) -> bool {
-    document.get("gang").and_then(Value::as_bool) == Some(true)
 }
 
 impl JobRecord {

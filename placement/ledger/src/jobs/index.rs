@@ -81,10 +81,10 @@ impl JobIndex {
         set(&mut self.by_uid, record.uid, key.clone(), sign);
         record.service_address.into_iter().for_each(|number| count_use(&mut self.addresses, number, sign));
         after(key, record).into_iter().for_each(|other| count_use(&mut self.awaited, other, sign));
-        if crate::jobs::record::has_routes(&record.document) {
+        if record.stored().has_routes() {
             set(&mut self.with_domain, key.clone(), (), sign);
         }
-        if record.document.get("alert").is_some() && !record.stopped && record.run.is_none() {
+        if record.stored().has_alerts() && !record.stopped && record.run.is_none() {
             set(&mut self.with_alerts, key.clone(), (), sign);
         }
         if !self.owners.contains_key(&key.owner) {

@@ -10,7 +10,7 @@ use std::{
 use model::{
     error::Refusal,
     ids::{JobKey, Principal},
-    job::{Job, document::items, stack::Published},
+    job::{Job, document::StoredJob, stack::Published},
     util::fnv::fnv1a,
 };
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ impl JobRecord {
     /// The ports that no other job can have. A scheduled run only borrows the chosen ports of its job.
     fn held_ports(&self) -> impl Iterator<Item = Published> {
         let is_own = |written: &Published| self.run.is_none() || !written.wants_free_port();
-        published(&self.document).into_iter().filter(is_own).filter_map(|written| self.resolve(written))
+        self.stored().published().into_iter().filter(is_own).filter_map(|written| self.resolve(written))
     }
 }
 
@@ -51,7 +51,7 @@ impl Ledger {
     pub(crate) fn choose_ports<'a>(&mut self, submitted: impl IntoIterator<Item = &'a JobKey>) {
         let is_concerned = |record: &JobRecord| {
             !record.chosen_ports.is_empty()
-                || published(&record.document).iter().any(Published::wants_free_port)
+                || record.stored().published().iter().any(Published::wants_free_port)
         };
         let mut jobs: Vec<&JobKey> = submitted.into_iter().collect();
         jobs.retain(|job| self.jobs.get(*job).is_some_and(|record| is_concerned(record)));
@@ -62,14 +62,14 @@ impl Ledger {
         jobs.sort_by_key(|job| self.jobs.get(*job).map(|record| record.uid));
         let mut taken = BTreeSet::new();
         for (job, record) in self.jobs.iter().filter(|(_, record)| !record.stopped) {
-            taken.extend(published(&record.document).iter().map(Published::key));
+            taken.extend(record.stored().published().iter().map(Published::key));
             if !record.chosen_ports.is_empty() && !jobs.contains(&job) {
                 taken.extend(record.held_ports().map(|port| port.key()));
             }
         }
         for &job in &jobs {
             let Some(record) = self.job_mut(job) else { continue };
-            let written = published(&record.document);
+            let written = record.stored().published();
             record.chosen_ports.retain(|chosen| {
                 written.contains(&Published { port: 0, ..*chosen })
                     && FREE_PORTS.contains(&chosen.port)
@@ -82,7 +82,7 @@ impl Ledger {
             let hash = fnv1a(cell.chain(job.owner.bytes()).chain(job.name.bytes()));
             let first = (hash % FREE_PORTS.len() as u64) as usize;
             let Some(record) = self.job_mut(job) else { continue };
-            for written in published(&record.document) {
+            for written in record.stored().published() {
                 if record.resolve(written).is_none() {
                     let ports = FREE_PORTS.cycle().skip(first).take(FREE_PORTS.len());
                     let mut candidates = ports.map(|port| Published { port, ..written });
@@ -101,7 +101,9 @@ impl Ledger {
     ) -> Result<(), Refusal> {
         let mut cached = None;
         for &(job, document) in jobs {
-            for port in published(document).into_iter().filter(|port| !port.wants_free_port()) {
+            for port in
+                StoredJob::new(document).published().into_iter().filter(|port| !port.wants_free_port())
+            {
                 let reserved = cached.get_or_insert_with(|| self.reserved_ports());
                 let Some(&other) = reserved.get(&port.key()) else { continue };
                 let is_own = other.owner == job.owner && self.check_stack_job(principal, other).is_ok();
@@ -121,7 +123,7 @@ impl Ledger {
     /// recent ports, so that stopping jobs is no way around `MAX_PUBLISHED_OF_OWNER`.
     fn reserved_ports(&self) -> BTreeMap<(u16, bool), &JobKey> {
         let mut holders: Vec<_> =
-            self.jobs.iter().filter(|(_, record)| record.document.get("publish").is_some()).collect();
+            self.jobs.iter().filter(|(_, record)| record.stored().has_publish()).collect();
         holders.sort_by_key(|(_, record)| (record.stopped, Reverse(record.changed_ms), Reverse(record.uid)));
         let mut seen = BTreeSet::new();
         let mut of_owners = BTreeMap::<&str, usize>::new();
@@ -142,7 +144,7 @@ impl Ledger {
     /// keeps its ports, because it can be restarted.
     pub(crate) fn check_published(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
         let jobs: BTreeMap<&JobKey, &Value> = jobs.iter().copied().collect();
-        if jobs.values().all(|document| document.get("publish").or(document.get("domain")).is_none()) {
+        if !jobs.values().copied().map(StoredJob::new).any(|job| job.has_publish() || job.has_domain()) {
             return Ok(());
         }
         let mut taken = BTreeMap::new();
@@ -151,10 +153,10 @@ impl Ledger {
         {
             taken.extend(record.held_ports().map(|port| (port.key(), job)));
         }
-        let has_domain = jobs.values().any(|document| crate::jobs::record::has_routes(document));
+        let has_domain = jobs.values().any(|document| StoredJob::new(document).has_routes());
         let mut wanting_free_port = Vec::new();
         for (&job, document) in &jobs {
-            for port in published(document) {
+            for port in StoredJob::new(document).published() {
                 if port.wants_free_port() {
                     wanting_free_port.push(job);
                 } else if let Some(other) = taken.insert(port.key(), job).filter(|other| *other != job) {
@@ -189,11 +191,8 @@ impl Ledger {
     /// Rejects publishing a port on which another owner's job listens in the host network. The publisher would get
     /// that job's clients whenever its task is not running.
     fn check_host_ports(&self, jobs: &BTreeMap<&JobKey, &Value>) -> Result<(), Rejection> {
-        let uses_host = |document: &Value| {
-            items(document, "override").chain([&document["task"]]).any(|task| task["network"] == "host")
-        };
         for (other, record) in
-            self.jobs.iter().filter(|(_, record)| !record.stopped && uses_host(&record.document))
+            self.jobs.iter().filter(|(_, record)| !record.stopped && record.stored().uses_host_network())
         {
             let Ok(parsed) = record.job() else { continue };
             let on_host = parsed.templates().filter(|task| task.container.network.is_host());
@@ -204,7 +203,7 @@ impl Ledger {
                 let is_new = |port: &Published| {
                     current.is_none_or(|it| it.held_ports().all(|own| own.key() != port.key()))
                 };
-                for port in published(document) {
+                for port in StoredJob::new(document).published() {
                     if held.contains(&port.port) && is_new(&port) {
                         return Err(PortReason::Taken {
                             job: job.clone(),
@@ -218,11 +217,6 @@ impl Ledger {
         }
         Ok(())
     }
-}
-
-/// Reads the published ports directly from the document, because parsing every job would be too slow.
-fn published(document: &Value) -> Vec<Published> {
-    items(document, "publish").filter_map(|text| text.as_str()?.parse().ok()).collect()
 }
 
 /// Why the ledger rejects a published port.

@@ -11,14 +11,13 @@ use std::{
 
 use model::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
-    job::{Band, DocumentError, Job, document::MAX_COUNT, domain::Route, stack::Published},
+    job::{Band, DocumentError, Job, document::StoredJob, stack::Published},
     resources::Resources,
     sizing::{Recommendation, Size},
     task::Exit,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::{
     BatchFailure, CurrentCount, CurrentDocument, GangHistory, Ledger, Origin, ScheduleState, ScheduledRun,
@@ -181,6 +180,11 @@ impl JobRecord {
         self.document.job()
     }
 
+    /// Gives access to single keys of the current document, without parsing the job.
+    pub fn stored(&self) -> StoredJob<'_> {
+        self.document.stored()
+    }
+
     /// Returns the open update's rollback target and the current version, skipping any that cannot be parsed.
     pub(crate) fn versions_in_use(&self) -> impl Iterator<Item = Arc<Job>> {
         self.rollback_target().and_then(VersionRecord::job).into_iter().chain(self.job().ok())
@@ -194,12 +198,11 @@ impl JobRecord {
         if let Some(range) = self.count_range() {
             return self.current_count.map_or(*range.start(), |current| current.count);
         }
-        let count = self.document.get("count").map_or(Some(1), Value::as_u64);
-        count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0).min(MAX_COUNT)
+        self.stored().fixed_count()
     }
 
     pub fn is_batch(&self) -> bool {
-        self.document.get("kind").and_then(Value::as_str) == Some("batch")
+        self.stored().is_batch()
     }
 
     /// Whether this is a batch job whose indexes have all succeeded or failed.
@@ -337,11 +340,6 @@ impl Ledger {
     }
 }
 
-/// Whether the job has at least one route, which `domain = []` does not.
-pub(crate) fn has_routes(document: &Value) -> bool {
-    routes_in(document).next().is_some()
-}
-
 /// What users have requested for a job during the freeze. The record is removed once all the requested tasks
 /// are running.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -382,9 +380,4 @@ impl Asked {
         let from = (new.count() > old.count() && !new.is_system()).then(|| old.count());
         (from.is_some() || !indexes.is_empty()).then(|| Asked { from, indexes, ..Asked::default() })
     }
-}
-
-/// Reads the routes directly from the document, without parsing the whole job.
-pub(crate) fn routes_in(document: &Value) -> impl Iterator<Item = Route> {
-    Route::all_in(document)
 }

@@ -10,6 +10,7 @@ use model::{
     ids::{JobKey, Uid},
     job::{
         cron::Cron,
+        document::StoredJob,
         quantity::format_duration,
         timing::{MAX_OPEN_RUNS, Overlap, RUN_VARIABLES, SCHEDULE_KEYS},
     },
@@ -216,7 +217,7 @@ impl JobRecord {
 }
 
 fn is_fast(document: &Value) -> bool {
-    matches!(document["schedule"].as_str().map(str::parse), Some(Ok(Cron::Every(..60_000))))
+    matches!(StoredJob::new(document).schedule().map(str::parse), Some(Ok(Cron::Every(..60_000))))
 }
 
 impl Ledger {
@@ -228,7 +229,7 @@ impl Ledger {
         document: &Value,
     ) -> Result<Option<ScheduleState>, Rejection> {
         let old = self.jobs.get(key).filter(|record| !record.is_ended());
-        let has_schedule = document.get("schedule").is_some();
+        let has_schedule = StoredJob::new(document).has_schedule();
         if old.is_some_and(|old| old.schedule.is_some() != has_schedule) {
             return Err(ScheduleReason::AddedOrRemoved { key: key.clone() }.into());
         }
@@ -243,9 +244,7 @@ impl Ledger {
             // Runs of an earlier job of this name keep their numbers.
             let numbers = self.jobs.range(key.runs()).filter_map(|(_, job)| Some(job.run.as_ref()?.number));
             state.runs = numbers.fold(state.runs, u64::max);
-            if old.is_none_or(|old| {
-                ["schedule", "timezone"].iter().any(|key| old.document[key] != document[key])
-            }) {
+            if old.is_none_or(|old| !old.stored().has_same_schedule(StoredJob::new(document))) {
                 state.until_ms = state.until_ms.max(at.ms);
             }
             state

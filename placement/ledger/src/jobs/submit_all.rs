@@ -10,7 +10,7 @@ use model::{
     error::Refusal,
     ids::JobKey,
     job::{
-        document::items,
+        document::StoredJob,
         network::{Allowed, Group},
     },
 };
@@ -115,7 +115,7 @@ impl Ledger {
     /// The job for which a sidecar waits, if it exists.
     fn main_job_of(&self, job: &JobKey) -> Option<JobKey> {
         let record = self.jobs.get(job).filter(|record| !record.is_ended())?;
-        let name = record.document["task"]["sidecar_of"].as_str()?;
+        let name = record.stored().sidecar_of()?;
         let main = JobKey { owner: job.owner.clone(), name: name.into() };
         self.jobs.contains_key(&main).then_some(main)
     }
@@ -208,7 +208,7 @@ impl Ledger {
 /// Returns the jobs in this job's `after`, read directly from the document without parsing the rest.
 pub(crate) fn after(job: &JobKey, record: &JobRecord) -> Vec<JobKey> {
     let key = |name: &str| JobKey { owner: job.owner.clone(), name: name.to_string() };
-    items(&record.document, "after").filter_map(Value::as_str).map(key).collect()
+    record.stored().after().map(key).collect()
 }
 
 /// Rejects a submission that drops a contract which another job needs. The refusal names that job.
@@ -216,17 +216,17 @@ fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Re
     let mut index = None;
     for &(job, document) in jobs {
         let Some(now) = ledger.jobs.get(job).filter(|record| !record.is_ended()) else { continue };
-        let lost = &contracts(&now.document, "provides") - &contracts(document, "provides");
+        let lost = &now.stored().provides() - &StoredJob::new(document).provides();
         if lost.is_empty() {
             continue;
         }
-        let [providers, users] =
-            &*index.get_or_insert_with(|| ["provides", "needs"].map(|key| by_contract(ledger, key)));
+        let [providers, users] = &*index.get_or_insert_with(|| {
+            [by_contract(ledger, StoredJob::provides), by_contract(ledger, StoredJob::needs)]
+        });
         // Only a job of the same owner can take over, because anyone can claim to provide a contract.
         let replaces = |other: &&JobKey| *other != job && other.owner == job.owner;
         // Anyone can also claim to need a contract, which must not let a stranger block updates.
-        let allowed: Vec<Allowed> =
-            items(&now.document, "allow").filter_map(|text| text.as_str()?.parse().ok()).collect();
+        let allowed = now.stored().allowed();
         let is_client = |other: &JobKey| {
             other != job && (other.owner == job.owner || is_admitted(ledger, &allowed, other))
         };
@@ -249,33 +249,28 @@ fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Re
 
 /// Whether one of the entries of an `allow` admits the tasks of `client`.
 fn is_admitted(ledger: &Ledger, allowed: &[Allowed], client: &JobKey) -> bool {
-    let stack = ledger.jobs.get(client).and_then(|record| record.document["stack"].as_str());
+    let stack = ledger.jobs.get(client).and_then(|record| record.stored().stack());
     let group = Group { owner: client.owner.clone(), stack: stack.map(String::from), ..Group::default() };
     allowed.iter().any(|entry| entry.admits(&group))
 }
 
-/// Groups the active jobs by the contracts that they list under `key`.
-fn by_contract<'a>(ledger: &'a Ledger, key: &str) -> BTreeMap<String, Vec<&'a JobKey>> {
+/// Groups the active jobs by the contracts that `contracts` returns for them.
+fn by_contract<'a>(
+    ledger: &'a Ledger,
+    contracts: fn(StoredJob<'a>) -> BTreeSet<String>,
+) -> BTreeMap<String, Vec<&'a JobKey>> {
     let mut jobs: BTreeMap<String, Vec<&JobKey>> = BTreeMap::new();
     for (job, record) in ledger.jobs.iter().filter(|(_, record)| !record.is_ended()) {
-        for contract in contracts(&record.document, key) {
+        for contract in contracts(record.stored()) {
             jobs.entry(contract).or_default().push(job);
         }
     }
     jobs
 }
 
-fn contracts(document: &Value, key: &str) -> BTreeSet<String> {
-    match document.get("task").and_then(|task| task.get(key)) {
-        Some(Value::String(one)) => [one.clone()].into(),
-        Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).map(ToString::to_string).collect(),
-        _ => BTreeSet::new(),
-    }
-}
-
 /// Returns an update's initial state, which is `Queued` if it must wait for other jobs.
 pub(crate) fn first_state(document: &Value) -> UpdateState {
-    if items(document, "after").next().is_some() { UpdateState::Queued } else { UpdateState::Moving }
+    if StoredJob::new(document).has_after() { UpdateState::Queued } else { UpdateState::Moving }
 }
 
 /// Why the ledger rejects jobs that are submitted together or depend on each other.

@@ -49,7 +49,7 @@ fn hash(document: &CurrentDocument, images: &BTreeMap<String, String>) -> String
 impl JobRecord {
     /// Whether this is a stopped job whose definition does not expire. That holds for all but one-off batch work.
     pub fn stays_startable(&self) -> bool {
-        let is_lasting = !self.is_batch() || self.schedule.is_some() || self.document.get("stack").is_some();
+        let is_lasting = !self.is_batch() || self.schedule.is_some() || self.stored().has_stack();
         self.stopped && self.summary.is_none() && self.run.is_none() && is_lasting
     }
 
@@ -132,7 +132,7 @@ impl Ledger {
             index.ended.iter().skip(MAX_ENDED_JOBS).filter(|(age, ())| !index.complete.contains_key(age))
         {
             let key = key(age);
-            let is_needed = |record: &Arc<JobRecord>| crate::jobs::record::has_routes(&record.document);
+            let is_needed = |record: &Arc<JobRecord>| record.stored().has_routes();
             if !awaited.contains_key(&key) && !self.jobs.get(&key).is_some_and(is_needed) {
                 self.jobs.remove(&key);
             }

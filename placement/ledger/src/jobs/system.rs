@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::ids::{JobKey, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::{JobRecord, Ledger};
 
@@ -76,7 +75,7 @@ impl Ledger {
 
 impl JobRecord {
     pub fn is_system(&self) -> bool {
-        self.document.get("kind").and_then(Value::as_str) == Some("system")
+        self.stored().is_system()
     }
 
     /// Applies `UpdateStep::Nodes`. New nodes first reuse the indexes of nodes that have left the cell.

@@ -360,7 +360,7 @@ impl JobRecord {
         again: bool,
     ) -> Result<Answer, Rejection> {
         let count = self.count();
-        let keeps_count = !self.is_system() && document.get("count").is_none();
+        let keeps_count = !self.is_system() && !document.stored().has_count();
         let settings = if keeps_count { document.with_count(count) } else { document.clone() };
         let same = |other: &CurrentDocument, theirs: &BTreeMap<String, String>| {
             theirs.len() == images.len()

@@ -20,6 +20,7 @@ mod network;
 mod nfs;
 mod singleton;
 mod stack;
+mod stored;
 mod task;
 mod timing;
 mod update;
@@ -40,6 +41,7 @@ use super::{
 pub use self::hidden::{CONTENT_KEYS, HIDDEN};
 pub use self::identity::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE, identity_in};
 pub use self::monitoring::{has_metrics, rules_in};
+pub use self::stored::StoredJob;
 pub use self::task::files::MAX_FILES;
 pub use self::{
     arguments::MAX_ARGUMENT_BYTES,
@@ -195,18 +197,8 @@ pub fn with_job_settings(version: &Value, now: &Value) -> Value {
 
 /// Returns the raw tables that describe tasks, each `[[override]]` and then `[task]`, for code that does not
 /// parse the document.
-pub fn task_tables(document: &Value) -> impl Iterator<Item = &Value> + Clone {
+fn task_tables(document: &Value) -> impl Iterator<Item = &Value> + Clone {
     items(document, "override").chain([&document["task"]])
-}
-
-/// Returns the band of a valid document: the written band, else that of the written priority, else the default for the job's kind.
-pub fn band_in(document: &Value) -> Band {
-    let written = document["band"].as_str().and_then(|name| name.parse::<Band>().ok());
-    let implied = document["priority"]
-        .as_u64()
-        .and_then(|priority| Band::ALL.into_iter().rfind(|band| u64::from(band.min_priority()) <= priority));
-    let of_kind = if document["kind"] == "batch" { Band::Batch } else { Band::Production };
-    written.or(implied).unwrap_or(of_kind)
 }
 
 /// Iterates over the list at `key` in a table. Yields nothing if the value is not a list.
@@ -265,7 +257,7 @@ fn band(table: &Table<'_>, document: &Value) -> Result<Band, DocumentError> {
     if let Some(f) = table.get("priority") {
         f.integer_u32(0..=Band::Monitoring.min_priority() + 99)?;
     }
-    Ok(band_in(document))
+    Ok(StoredJob::new(document).band())
 }
 
 fn priority(f: &Field<'_>, band: Band) -> Result<u32, DocumentError> {

@@ -14,7 +14,7 @@ pub(super) fn no_store(ledger: &Ledger) -> Option<Finding> {
         return None;
     }
     let jobs = ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none());
-    let jobs = jobs.filter(|(_, record)| record.document["backup"].get("schedule").is_some());
+    let jobs = jobs.filter(|(_, record)| record.stored().has_backup_schedule());
     let cell = backups.snapshots.is_some().then(|| "the cell".to_owned());
     let scheduled: Vec<String> = cell.into_iter().chain(jobs.map(|(job, _)| job.to_string())).collect();
     let text = format!("backups of {} are scheduled, but the cell has no store", list(&scheduled));

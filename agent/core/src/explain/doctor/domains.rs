@@ -143,7 +143,7 @@ fn proxy_finding(domains: &Domains) -> Option<Finding> {
             format!("the proxy is ready on {ready} of {} public nodes", record.nodes.active()),
             format!("covey why {job}; it needs the ports 80 and 443"),
         ),
-        Some(record) if record.document["task"]["image"] == image => return None,
+        Some(record) if record.stored().image().is_some_and(|it| it == image) => return None,
         Some(_) => {
             proxy::change(domains)?;
             let text = format!("the proxy {job} does not have the image {image} yet");

@@ -9,7 +9,7 @@ use ledger::{Ledger, Sealed, SecretKey};
 use model::{
     error::Refusal,
     ids::JobKey,
-    job::{document::items, domain::Route, stack::Published},
+    job::{document::StoredJob, domain::Route},
 };
 use serde_json::Value;
 
@@ -96,8 +96,7 @@ pub fn check_new_secret(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Resul
 
 /// A published port also receives the node's loopback connections, so the job would learn the password for all supplied keys.
 fn check_published(job: &JobKey, document: &Value) -> Result<(), Refusal> {
-    let mut ports = items(document, "publish").filter_map(|text| text.as_str()?.parse::<Published>().ok());
-    if ports.any(|it| it.port == CERTIFICATE_PORT && !it.udp) {
+    if StoredJob::new(document).published().iter().any(|it| it.port == CERTIFICATE_PORT && !it.udp) {
         let message = format!(
             "job {job} publishes the port {CERTIFICATE_PORT}, which is reserved for the domain proxy"
         );

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, future::pending, time::Duration};
 
 use agent_images::{FetchPhase, own_manifest};
 use agent_member::retry::Retry;
-use model::{image::Pinned, job::document::task_tables};
+use model::image::Pinned;
 use oci_image::content::Lease;
 use tokio::time::sleep;
 
@@ -65,8 +65,7 @@ impl Mirrors {
         let Some((key, _)) = found else { return Wanted::default() };
         let mut images = BTreeSet::new();
         for (job, record) in ledger.jobs_of(&key.job.owner).filter(|(_, record)| !record.stopped) {
-            let mut tables = task_tables(&record.document);
-            let shares = key.index == 0 && tables.any(|table| table["volumes_of"] == *key.job.name);
+            let shares = key.index == 0 && record.stored().borrows_volumes_of(&key.job.name);
             if *job == key.job || shares && record.desired_indexes().next().is_some() {
                 images.extend(record.images.clone());
             }

@@ -148,9 +148,7 @@ impl Ledger {
             {
                 Err(RuleReason::NoMetrics { rule: rule.name.clone(), job }.into())
             }
-            Some(record)
-                if rule.is_about_proxy() && !record.is_ended() && record.document.get("domain").is_none() =>
-            {
+            Some(record) if rule.is_about_proxy() && !record.is_ended() && !record.stored().has_domain() => {
                 Err(RuleReason::NoDomain { rule: rule.name.clone(), job }.into())
             }
             Some(_) => Ok(()),

@@ -3,15 +3,14 @@
 use model::{
     error::Refusal,
     ids::JobKey,
-    job::document::{memory_bytes, with_job_settings},
+    job::document::{StoredJob, memory_bytes, with_job_settings},
     volume::VolumeKey,
 };
 use serde_json::Value;
 
 use super::{AppliedKeyChange, KeyChange, RestorePart, RestoredCell, RestoredJob, RestoredUser};
 use crate::{
-    BackupStep, Command, Expect, JobRecord, Ledger, Submission, VolumeCopy,
-    jobs::{gang::is_gang, submit_all::after},
+    BackupStep, Command, Expect, JobRecord, Ledger, Submission, VolumeCopy, jobs::submit_all::after,
 };
 
 /// A part must fit in one request, which limits its number of jobs, their JSON size and their size in memory.
@@ -87,8 +86,7 @@ impl RestorePlan {
                 continue;
             }
             plan.stop.extend(live.map(|_| key.clone()));
-            let mut volumes = document["task"]["volumes"].as_array().into_iter().flatten();
-            plan.with_volumes.extend(volumes.any(|volume| volume.get("name").is_some()).then(|| key.clone()));
+            plan.with_volumes.extend(StoredJob::new(document).has_named_volume().then(|| key.clone()));
             plan.start.push(key.clone());
             started.push(job);
         }
@@ -122,7 +120,8 @@ fn is_live(ledger: &Ledger, job: &JobKey) -> bool {
 
 /// What a job cannot change: its kind, whether it has a schedule, and whether it is a gang.
 fn kind(document: &Value) -> (&str, bool, bool) {
-    (document["kind"].as_str().unwrap_or("service"), document.get("schedule").is_some(), is_gang(document))
+    let job = StoredJob::new(document);
+    (job.kind(), job.has_schedule(), job.is_gang())
 }
 
 /// Builds the submission that restores a job. If an update was open, this uses the version that had passed,

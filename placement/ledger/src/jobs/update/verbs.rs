@@ -82,7 +82,7 @@ impl JobRecord {
     /// Finds the rollback target: version number `to`, or the previous version. Fails if the target never had
     /// a ready task.
     pub(crate) fn version_that_ran(&self, key: &JobKey, to: Option<u64>) -> Result<Version, Rejection> {
-        if self.document["kind"] == "alloc" {
+        if self.stored().is_alloc_set() {
             return Err(UpdateReason::AllocSet { key: key.clone() }.into());
         }
         let mut newest_first = self.versions.iter().rev();

@@ -4,25 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     ids::JobKey,
-    job::{Job, Template, document::task_tables},
+    job::{Job, Template, document::StoredJob},
 };
 use serde_json::Value;
 
 use super::MirrorReason;
 use crate::{JobRecord, Ledger, Rejection};
 
-fn volumes_in(task: &Value) -> impl Iterator<Item = &Value> {
-    task["volumes"].as_array().into_iter().flatten()
-}
-
 fn has_copies(document: &Value) -> bool {
-    task_tables(document).flat_map(volumes_in).any(|volume| volume["copies"] == 2)
+    StoredJob::new(document).has_mirrored_volume()
 }
 
 /// The job named by `volumes_of`, if this job also has a host path with `stay`.
 fn pinned_holder(document: &Value) -> Option<&str> {
-    let holder = task_tables(document).find_map(|task| task["volumes_of"].as_str())?;
-    task_tables(document).flat_map(volumes_in).any(|volume| volume["stay"] == true).then_some(holder)
+    let job = StoredJob::new(document);
+    job.volumes_of().next().filter(|_| job.has_staying_path())
 }
 
 fn lowers_a_size(before: &Template, after: &Template) -> bool {
@@ -62,7 +58,7 @@ impl Ledger {
     /// Rejects a job whose volumes are smaller than their disk image. An update of a mirrored job is only
     /// checked if it lowers a size, because a rollback or a removed volume leaves the image larger.
     fn check_image_sizes(&self, key: &JobKey, job: &Job) -> Result<(), Rejection> {
-        let old = self.jobs.get(key).filter(|record| has_copies(&record.document));
+        let old = self.jobs.get(key).filter(|record| record.stored().has_mirrored_volume());
         let old = old.and_then(|record| record.job().ok());
         for (held, record) in self.volumes.of_job(key).filter(|(held, _)| held.index < job.max_count()) {
             let Some(mirror) = &record.mirror else { continue };

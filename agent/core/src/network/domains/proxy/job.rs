@@ -40,7 +40,7 @@ pub fn change(domains: &Domains) -> Option<Change> {
     match &domains.proxy {
         None if domains.routes.is_empty() => None,
         None => with_settings(job(image), domains).map(Change::Submit),
-        Some(record) if record.document["labels"][LABEL] != "proxy" => None,
+        Some(record) if record.stored().label(LABEL) != Some("proxy") => None,
         Some(_) if domains.routes.is_empty() => Some(Change::Remove),
         Some(record) if record.stopped => None,
         Some(record) => {
