@@ -66,10 +66,6 @@ pub use crate::{
 /// The maximum number of stored blobs sent to other nodes concurrently. Further requests wait briefly, and
 /// are then rejected as busy.
 const MAX_OUTGOING_BLOBS: usize = 8;
-/// The maximum number of concurrent registry requests on behalf of other nodes. Further ones are rejected as busy.
-const MAX_PROXIED_REQUESTS: usize = 64;
-/// How many of the proxied requests may be for one tenant.
-const MAX_PROXIED_PER_TENANT: usize = 16;
 /// The maximum number of image digests in a node's report.
 const MAX_REPORTED_IMAGES: usize = 256;
 
@@ -130,10 +126,6 @@ struct Inner {
     pushed: push::ReceivedFiles,
     turns: fetch::turns::Turns,
     outgoing: Semaphore,
-    proxied: Semaphore,
-    proxied_per_tenant: Lanes<MAX_PROXIED_PER_TENANT>,
-    /// The proxy for each registry that this node cannot reach.
-    proxies: Mutex<BTreeMap<String, registry::proxies::KnownProxy>>,
     /// The blobs that a repository has delivered to prove that it has them, with the repository's name.
     proven: Mutex<BTreeSet<(String, Digest)>>,
     /// Lets each tenant download one such proof at a time.
@@ -169,9 +161,6 @@ impl Images {
             pushed: push::ReceivedFiles::default(),
             turns: fetch::turns::Turns::new(),
             outgoing: Semaphore::new(MAX_OUTGOING_BLOBS),
-            proxied: Semaphore::new(MAX_PROXIED_REQUESTS),
-            proxied_per_tenant: Lanes::new(),
-            proxies: Mutex::default(),
             proven: Mutex::default(),
             proofs: Lanes::new(),
             distant_holders: Mutex::default(),
@@ -233,11 +222,7 @@ impl Images {
 
     /// Returns a registry's name for messages that would otherwise name a node.
     fn registry_name(&self, reference: &Reference) -> String {
-        let registry = self.inner.registries.registry_host(reference);
-        match self.known_proxy(reference) {
-            Some(node) => format!("registry {registry} (through {})", self.node_name(node)),
-            None => format!("registry {registry}"),
-        }
+        format!("registry {}", self.inner.registries.registry_host(reference))
     }
 
     fn node_names(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {

@@ -144,10 +144,6 @@ impl Images {
         else {
             return;
         };
-        // A worker cannot resolve a tag through a proxy, and a direct attempt would delay the task's start.
-        if self.inner.cell.peers.is_worker_here() && self.known_proxy(&reference).is_some() {
-            return;
-        }
         let Ok((digest, variants)) = self.ask_registry(name, &reference).await else { return };
         if own_manifest(name, image).ok() != Some(digest) {
             return;

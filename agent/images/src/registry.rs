@@ -7,8 +7,6 @@ mod endpoint;
 mod error;
 pub(crate) mod login;
 mod mirror;
-pub(crate) mod proxies;
-mod proxy;
 mod resolve;
 
 use std::{
@@ -22,21 +20,18 @@ use std::{
 use oci_image::{digest::Digest, reference::Reference};
 use reqwest::{Certificate, Response, StatusCode};
 use tokio::time::{Instant, timeout};
-use wire::images::{Credential, Login, ProxyRequest};
+use wire::images::{Credential, Login};
 
 use self::{
     client::Client,
     credentials::Credentials,
     endpoint::Endpoint,
     error::{RequestContext, RequestFailure},
-    proxy::ProxiedBody,
 };
 use crate::locked;
 
 pub(crate) use self::{
     credentials::{CredentialsError, host},
-    endpoint::is_localhost,
-    proxy::Proxy,
     resolve::Resolved,
 };
 pub use self::{
@@ -76,19 +71,9 @@ struct Inner {
 
 /// The download of a blob.
 pub(crate) struct BlobDownload {
-    body: Body,
     /// The size of the whole blob, if the registry reports it.
     pub(crate) size: Option<u64>,
     pub(crate) is_from_mirror: bool,
-}
-
-enum Body {
-    Direct(Box<DirectBody>),
-    Proxied(Box<ProxiedBody>),
-}
-
-/// The body of a response that comes straight from a registry or a mirror.
-struct DirectBody {
     answer: Response,
     /// Bytes to skip at the start, if the registry does not support ranges.
     skip: u64,
@@ -137,34 +122,8 @@ impl Registries {
         self.0.settings.response_timeout
     }
 
-    /// Returns the reference in another node's request, or the reason why this node does not contact its registry.
-    pub(crate) fn check_proxy_request(&self, request: &ProxyRequest) -> Result<Reference, &'static str> {
-        let reference = self.reference(&request.reference).ok_or("it knows no registry for the image")?;
-        self.0.settings.check_proxying(&reference, &request.registry)?;
-        Ok(reference)
-    }
-
-    /// Checks that the registry or one of its mirrors responds, even if with an error. This requests no manifest,
-    /// because registries count those against their rate limits.
-    pub(crate) async fn probe(&self, reference: &Reference) -> Result<(), RegistryError> {
-        self.try_endpoints(reference, Order::MirrorsFirst, |_, client| async move {
-            match client.try_login().await {
-                Err(RequestFailure::Status { .. } | RequestFailure::Denied) => Ok(()),
-                result => result,
-            }
-        })
-        .await
-    }
-
     /// Fetches a manifest or an index, and verifies its digest if the reference has one.
-    pub(crate) async fn manifest(
-        &self,
-        reference: &Reference,
-        proxy: Option<&Proxy>,
-    ) -> Result<Vec<u8>, RegistryError> {
-        if let Some(proxy) = proxy {
-            return proxy.manifest(reference).await;
-        }
+    pub(crate) async fn manifest(&self, reference: &Reference) -> Result<Vec<u8>, RegistryError> {
         self.try_endpoints(reference, Order::MirrorsFirst, |endpoint, client| async move {
             let (repository, version) = endpoint.image(reference);
             let bytes = client.manifest(&repository, &version).await?;
@@ -193,8 +152,7 @@ impl Registries {
             let answer = client.blob(&repository, digest, from).await?;
             let skip = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { from };
             let size = answer.content_length().map(|rest| rest + from - skip);
-            let body = Body::Direct(Box::new(DirectBody { answer, skip, context }));
-            Ok(BlobDownload { body, size, is_from_mirror: endpoint.is_mirror() })
+            Ok(BlobDownload { size, is_from_mirror: endpoint.is_mirror(), answer, skip, context })
         })
         .await
     }
@@ -327,15 +285,6 @@ impl Registries {
 impl BlobDownload {
     /// The next bytes; `None` at the end.
     pub(crate) async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, RegistryError> {
-        match &mut self.body {
-            Body::Direct(body) => body.next_chunk().await,
-            Body::Proxied(body) => body.next_chunk().await,
-        }
-    }
-}
-
-impl DirectBody {
-    async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, RegistryError> {
         loop {
             let bytes = self
                 .answer

@@ -1,7 +1,5 @@
 //! Handles image requests from other nodes.
 
-mod proxy;
-
 use std::{os::unix::fs::FileExt, sync::Arc, time::Duration};
 
 use api::documents::images::NodePruned;
@@ -48,7 +46,6 @@ async fn answer(request: ImageRequest, stream: &mut Stream, images: &Images) -> 
         ImageRequest::Have { digests } => images.held_blobs(&digests),
         ImageRequest::HaveInImages { manifests, digests } => images.blobs_in_images(manifests, digests).await,
         ImageRequest::Blob { digest, from } => return images.send_blob(&digest, from, stream).await,
-        ImageRequest::Proxy(request) => return proxy::answer(&request, stream, images).await,
         ImageRequest::Names { reference } => {
             images.local_names(reference).await.map(|names| ImageResponse::Names { names })
         }

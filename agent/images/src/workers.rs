@@ -9,10 +9,10 @@ use model::{
     ids::NodeId,
     image::Pinned,
 };
-use oci_image::{digest::Digest, reference::Reference};
+use oci_image::digest::Digest;
 use tokio::task::spawn_blocking;
 use wire::{
-    images::{Credential, ImageRequest, ProxyRequest, ProxyTarget},
+    images::{Credential, ImageRequest},
     peer_request::{PeerRequest, PeerResponse, worker::WorkerRequest},
 };
 
@@ -20,11 +20,6 @@ use crate::{Images, handle_request};
 
 /// Handles a request from the worker `from` as if this node had only the images of that worker's tasks.
 pub async fn handle_for_worker(from: NodeId, request: ImageRequest, mut stream: Stream, images: &Images) {
-    if let ImageRequest::Proxy(proxied) = &request
-        && images.may_proxy_for(from, proxied).await
-    {
-        return handle_request(request, stream, images).await;
-    }
     let allowed = images.blobs_for(from).await;
     let is_allowed = |digest: &String| digest.parse().is_ok_and(|digest| allowed.contains(&digest));
     match request {
@@ -64,37 +59,6 @@ impl Images {
         blobs.await.unwrap_or_default()
     }
 
-    /// Whether a worker's request concerns an image of its tasks, in the repository that the task names.
-    async fn may_proxy_for(&self, worker: NodeId, request: &ProxyRequest) -> bool {
-        let Ok(reference) = request.reference.parse::<Reference>() else { return false };
-        let manifests = manifests_in_repository(&self.entrusted_to(worker), &reference);
-        match &request.target {
-            ProxyTarget::Probe => !manifests.is_empty(),
-            ProxyTarget::Manifest => reference.digest().is_some_and(|digest| manifests.contains(digest)),
-            ProxyTarget::Blob { digest, .. } => {
-                let Ok(blob) = digest.parse::<Digest>() else { return false };
-                self.inner.registries.check_proxy_request(request).is_ok()
-                    && self.is_blob_of(&request.reference, manifests, blob).await
-            }
-        }
-    }
-
-    /// Whether one of the manifests lists the blob. Fetches the manifests that this node lacks.
-    async fn is_blob_of(&self, name: &str, manifests: Vec<Digest>, blob: Digest) -> bool {
-        for manifest in manifests {
-            if self.inner.store.blob_size(&manifest).is_none()
-                && let Err(refusal) = self.describe_promptly(name, manifest).await
-            {
-                tracing::debug!("cannot fetch a manifest of {name} for a worker: {refusal}");
-            }
-            let listed = self.blocking(move |store| Ok(store.blobs_of(&manifest))).await;
-            if listed.is_ok_and(|listed| listed.contains(&blob)) {
-                return true;
-            }
-        }
-        false
-    }
-
     /// The cell's credentials for the registries of a worker's tasks.
     pub fn credentials_for(&self, worker: NodeId) -> Vec<Credential> {
         let registries = &self.inner.registries;
@@ -118,32 +82,5 @@ impl Images {
         {
             self.inner.registries.replace_credentials(lent);
         }
-    }
-}
-
-/// The manifests, for all architectures, of the entrusted images that have the registry and repository of `wanted`.
-fn manifests_in_repository(entrusted: &BTreeSet<(String, String)>, wanted: &Reference) -> Vec<Digest> {
-    entrusted
-        .iter()
-        .filter(|(name, _)| name.parse::<Reference>().is_ok_and(|named| named.name() == wanted.name()))
-        .flat_map(|(_, pinned)| Pinned(pinned).manifests())
-        .filter_map(|(_, manifest)| manifest.parse::<Digest>().ok())
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn a_proxy_serves_a_worker_only_from_the_repositories_of_its_tasks() {
-        let index = Digest::of(b"index");
-        let manifest = Digest::of(b"manifest");
-        let entrusted = BTreeSet::from([("quay.io/web:1".to_owned(), format!("{index} arm64={manifest}"))]);
-        let manifests = |name: &str| manifests_in_repository(&entrusted, &name.parse().unwrap());
-        assert_eq!(manifests(&format!("quay.io/web:1@{manifest}")), [manifest]);
-        assert!(manifests("quay.io/other:1").is_empty());
-        assert!(manifests("10.0.0.1/web:1").is_empty());
     }
 }

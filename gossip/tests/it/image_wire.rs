@@ -2,10 +2,7 @@
 
 use api::Secret;
 use wire::{
-    images::{
-        Credential, ImageName, ImageRequest, ImageResponse, IncomingBlob, Login, ProxyRequest, ProxyTarget,
-        StoredBlob,
-    },
+    images::{Credential, ImageName, ImageRequest, ImageResponse, IncomingBlob, Login, StoredBlob},
     peer_request::{PeerRequest, PeerResponse},
 };
 
@@ -27,14 +24,6 @@ fn name() -> ImageName {
 
 fn questions() -> Vec<PeerRequest> {
     let digest = || name().digest;
-    let proxy = |target| {
-        ImageRequest::Proxy(ProxyRequest {
-            registry: "docker.io".into(),
-            reference: "web:1".into(),
-            target,
-            tenant: None,
-        })
-    };
     [
         ImageRequest::Have { digests: vec![digest()] },
         ImageRequest::Blob { digest: digest(), from: 262_144 },
@@ -54,9 +43,6 @@ fn questions() -> Vec<PeerRequest> {
                 Credential { registry: "docker.io".into(), login: None, set_ms: 1_700_000_000_001 },
             ],
         },
-        proxy(ProxyTarget::Probe),
-        proxy(ProxyTarget::Manifest),
-        proxy(ProxyTarget::Blob { digest: digest(), from: 262_144, registry_first: false }),
         ImageRequest::IsShared { reference: "web:1".into(), digest: digest() },
         ImageRequest::HaveInImages { manifests: vec![digest()], digests: vec![digest()] },
     ]
@@ -86,8 +72,6 @@ fn told() -> Vec<PeerResponse> {
             trouble: None,
             kept: vec!["app:1".into()],
         },
-        ImageResponse::Reachable,
-        ImageResponse::Proxied { size: Some(1_234), from_mirror: false },
         ImageResponse::Shared { shared: true },
     ]
     .map(PeerResponse::Image)

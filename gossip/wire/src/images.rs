@@ -35,37 +35,11 @@ pub enum ImageRequest {
     /// Distributes registry credentials, including removals. The newest entry for each registry wins. The
     /// response is `Changed`.
     Credentials { registries: Vec<Credential> },
-    /// Asks the node to contact a registry that the sender cannot reach.
-    Proxy(ProxyRequest),
     /// Asks whether an admin has provided the manifest `digest` in the repository of `reference`, so that no
     /// tenant pays for it. The response is `Shared`.
     IsShared { reference: String, digest: String },
     /// Like `Have`, but only for blobs that belong to one of these manifests. The response is `Blobs`.
     HaveInImages { manifests: Vec<String>, digests: Vec<String> },
-}
-
-/// A request to a registry through another node. That node builds the URL, and uses its own settings and credentials.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ProxyRequest {
-    /// The registry that the reference means on the sender. Nodes may have different default registries.
-    pub registry: String,
-    pub reference: String,
-    pub target: ProxyTarget,
-    /// The tenant who needs the image. Each tenant gets only a part of the proxy's slots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tenant: Option<String>,
-}
-
-/// What a node requests from a registry on behalf of another node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum ProxyTarget {
-    /// Checks that the registry or one of its mirrors responds. The response is `Reachable`.
-    Probe,
-    /// The reference's manifest or index. The response is `Proxied`.
-    Manifest,
-    /// A blob, starting at offset `from`. With `registry_first`, mirrors are tried last. The response is `Proxied`.
-    Blob { digest: String, from: u64, registry_first: bool },
 }
 
 /// The response, or a part of it.
@@ -80,14 +54,6 @@ pub enum ImageResponse {
     },
     Blob {
         size: u64,
-    },
-    /// The node reaches the registry.
-    Reachable,
-    /// The raw bytes of a registry's response follow.
-    Proxied {
-        /// The size of the whole manifest or blob, if the registry reports it.
-        size: Option<u64>,
-        from_mirror: bool,
     },
     Names {
         names: Vec<ImageName>,

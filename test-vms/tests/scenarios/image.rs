@@ -124,25 +124,21 @@ const REGISTRY: &str = "10.77.0.200:5000";
 /// The node h2 receives the job and runs its task, but its packets to the registry are dropped.
 #[testing::needs(root, tools)]
 #[test]
-fn a_node_that_is_cut_off_from_the_registry_pulls_through_a_proxy() {
-    let cell = Cell::with_config("proxy", 2, &format!("[registry]\ninsecure = ['{REGISTRY}']\n"));
+fn a_node_that_is_cut_off_from_the_registry_gets_an_image_that_another_node_has_pulled() {
+    let cell = Cell::with_config("cutoff", 2, &format!("[registry]\ninsecure = ['{REGISTRY}']\n"));
     let _registry = start_registry(&cell);
     cell.cut(&["h2"], &[REGISTRY_HOST], false).unwrap();
 
+    let image = format!("{REGISTRY}/web:1");
+    let error = cell.covey("h2", &["image", "pull", &image]).unwrap_err().to_string();
+    assert!(error.contains("covey image pull"), "{error}");
+    cell.covey("h1", &["image", "pull", &image]).unwrap();
+
     let job = fs::read_to_string(cell.web_job("web", 1)).unwrap();
-    let job = job.replace("hello:1", &format!("{REGISTRY}/web:1"));
+    let job = job.replace("hello:1", &image);
     cell.submit("h2", &cell.file("web.toml", &format!("require = ['node=h2']\n{job}")));
     let tasks = cell.wait_listening("h2", "web", 1, &names(&["h2"]));
     assert!(cell.http_get(&tasks[&0], "/healthz").contains("200 OK"));
-    cell.wait("an event names the proxy", || {
-        let events = cell.json("h2", &["events", "--kind", "fetched"]).unwrap().to_string();
-        if events.contains("(through h1)") { Ok(()) } else { Err(events) }
-    });
-
-    // Nothing listens on this port, so no node reaches the registry.
-    cell.heal().unwrap();
-    let error = cell.covey("h2", &["image", "pull", "10.77.0.200:5001/web:1"]).unwrap_err().to_string();
-    assert!(error.contains("h1: it cannot reach the registry"), "{error}");
 }
 
 /// Serves the image `web:1` as static files, which is all that a pull needs of a registry.

@@ -82,28 +82,13 @@ impl Settings {
         }
     }
 
-    /// Checks that this node may contact `registry` for another node. The request may stem from any user, so the
-    /// rules for users apply.
-    pub(super) fn check_proxying(&self, reference: &Reference, registry: &str) -> Result<(), &'static str> {
-        if self.registry(reference) != Some(registry) {
-            return Err("it has another default registry");
-        }
-        if is_localhost(registry) {
-            return Err("it does not share a registry on its localhost");
-        }
-        if !self.is_allowed(registry) {
-            return Err("its `registry.allow` does not list the registry");
-        }
-        Ok(())
-    }
-
     pub(super) fn endpoint(&self, host: &str) -> Endpoint {
         let plain_http = is_localhost(host) || self.insecure.iter().any(|insecure| insecure == host);
         Endpoint { host: host.to_string(), plain_http, mirror_of: None, prefix: String::new() }
     }
 }
 
-pub(crate) fn is_localhost(host: &str) -> bool {
+fn is_localhost(host: &str) -> bool {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
     name == "localhost" || name.parse().is_ok_and(|address: Ipv4Addr| address.is_loopback())
 }
@@ -158,18 +143,6 @@ mod tests {
             (format!("{}/{repository}:{version}", endpoint.host), endpoint.plain_http)
         };
         settings.endpoints(&reference).into_iter().map(shown).collect()
-    }
-
-    #[test]
-    fn a_proxy_contacts_only_allowed_registries_and_never_its_localhost() {
-        let allow = Some(vec!["localhost:5000".into(), "docker.io".into()]);
-        let settings = Settings { allow, ..Settings::default() };
-        let allows =
-            |name: &str, registry: &str| settings.check_proxying(&name.parse().unwrap(), registry).is_ok();
-        assert!(allows("web:1", "docker.io"));
-        assert!(!allows("localhost:5000/web:1", "localhost:5000"));
-        assert!(!allows("quay.io/web:1", "quay.io"));
-        assert!(!allows("quay.io/web:1", "docker.io"));
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub enum RegistriesError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegistryError {
     #[error(
-        "registry {registry} cannot be reached{}: {why}. Check its name and the network, or load the image from a file",
+        "registry {registry} cannot be reached{}: {why}. Check its name and the network. You can also run `covey image pull` on a node that reaches it, or load the image from a file",
         if *.plain_http { " (plain HTTP)" } else { "" }
     )]
     Unreachable { registry: String, plain_http: bool, why: String },
@@ -30,7 +30,7 @@ pub enum RegistryError {
     )]
     NoTls { registry: String },
     #[error(
-        "registry {registry} did not answer within {} s. Check it and the network, or load the image from a file",
+        "registry {registry} did not answer within {} s. Check it and the network. You can also run `covey image pull` on a node that reaches it, or load the image from a file",
         response_timeout.as_secs_f32()
     )]
     Timeout { registry: String, response_timeout: Duration },
@@ -48,10 +48,6 @@ pub enum RegistryError {
     NoRegistry { image: String },
     #[error("registry {registry}: {why}")]
     Credentials { registry: String, why: String },
-    #[error("the pull through node {node} failed: {why}")]
-    Proxied { node: String, code: ErrorCode, why: String },
-    #[error("{direct}. Pulling through another node failed too ({others})")]
-    NoProxy { direct: Box<RegistryError>, others: String },
 }
 
 fn denied(registry: &str, image: &str, user: &Option<String>) -> String {
@@ -67,7 +63,7 @@ fn denied(registry: &str, image: &str, user: &Option<String>) -> String {
 }
 
 impl RegistryError {
-    /// Whether a direct request got no response, so that another route may help.
+    /// Whether the request got no response.
     pub(crate) fn is_unreachable(&self) -> bool {
         matches!(self, RegistryError::Unreachable { .. } | RegistryError::Timeout { .. })
     }
@@ -78,7 +74,6 @@ impl RegistryError {
             RegistryError::NotFound { .. } | RegistryError::NoRegistry { .. } => ErrorCode::NotFound,
             RegistryError::Denied { .. } => ErrorCode::Denied,
             RegistryError::UnusableImage { .. } => ErrorCode::Invalid,
-            RegistryError::Proxied { code, .. } => code.clone(),
             _ => ErrorCode::Unreachable,
         }
     }

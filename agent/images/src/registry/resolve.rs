@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::FutureExt;
 use oci_image::{
     digest::Digest,
     manifest::{self, Selected, Variants, select},
@@ -10,7 +11,8 @@ use oci_image::{
 };
 use tokio::time::timeout;
 
-use super::{Proxy, Registries, RegistryError};
+use super::{DOCKER_HUB, Registries, RegistryError};
+use crate::Images;
 
 /// The maximum nesting depth of image indexes.
 const MAX_INDEX_DEPTH: usize = 4;
@@ -26,41 +28,41 @@ fn unusable(reference: &Reference, why: impl ToString) -> RegistryError {
     RegistryError::UnusableImage { image: reference.to_string(), why: why.to_string() }
 }
 
-impl Registries {
+impl Images {
     /// Resolves a reference at its registry. If the result is an index, it must have a variant for one of the
     /// `wanted` architectures.
-    ///
-    /// Unless `trusts_index` is set, the registry must also deliver the manifests that an index lists. Otherwise a
-    /// user's registry could list the digest of another user's image, which the nodes would then supply.
-    pub(crate) async fn resolve(
+    pub(crate) async fn registry_resolve(
         &self,
         reference: &Reference,
         wanted: &[&str],
-        trusts_index: bool,
-        proxy: Option<&Proxy>,
     ) -> Result<Resolved, RegistryError> {
+        let registries = &self.inner.registries;
+        let registry = registries.registry_host(reference);
+        // Docker Hub accepts an index only together with its manifests, and counts each request for one.
+        let trusts_index = self.owner.is_none() || registry == DOCKER_HUB;
         // Limit the total time, because `covey run` is waiting and this may involve several mirrors and
         // indexes.
-        let response_timeout = self.0.settings.response_timeout * 5 / 4;
-        timeout(response_timeout, self.resolve_variants(reference, wanted, trusts_index, proxy))
+        let response_timeout = registries.response_timeout() * 5 / 4;
+        timeout(response_timeout, registries.resolve_variants(reference, wanted, trusts_index).boxed())
             .await
-            .unwrap_or_else(|_| {
-                Err(RegistryError::Timeout { registry: self.registry_host(reference), response_timeout })
-            })
+            .unwrap_or(Err(RegistryError::Timeout { registry, response_timeout }))
     }
+}
 
+impl Registries {
+    /// Unless `trusts_index` is set, the registry must also deliver the manifests that an index lists. Otherwise a
+    /// user's registry could list the digest of another user's image, which the nodes would then supply.
     async fn resolve_variants(
         &self,
         reference: &Reference,
         wanted: &[&str],
         trusts_index: bool,
-        proxy: Option<&Proxy>,
     ) -> Result<Resolved, RegistryError> {
-        let document = self.manifest(reference, proxy).await?;
+        let document = self.manifest(reference).await?;
         let mut manifests = BTreeMap::new();
         let mut missing = Vec::new();
         for architecture in ARCHITECTURES {
-            match self.manifest_for(reference, &document, architecture, proxy).await? {
+            match self.manifest_for(reference, &document, architecture).await? {
                 Ok(digest) => drop(manifests.insert(architecture.to_owned(), digest)),
                 Err(why) => missing.extend(wanted.contains(&architecture).then_some(why)),
             }
@@ -72,7 +74,7 @@ impl Registries {
             let mut listed: BTreeSet<Digest> = manifests.values().copied().collect();
             listed.remove(&Digest::of(&document));
             for digest in listed {
-                self.manifest(&reference.with_digest(digest), proxy).await?;
+                self.manifest(&reference.with_digest(digest)).await?;
             }
         }
         // The document is a manifest, or an index that does not tell architectures apart.
@@ -89,15 +91,13 @@ impl Registries {
         reference: &Reference,
         document: &[u8],
         architecture: &str,
-        proxy: Option<&Proxy>,
     ) -> Result<Result<Digest, manifest::Error>, RegistryError> {
         let mut selected = select(document, architecture);
         for _ in 0..=MAX_INDEX_DEPTH {
             match selected {
                 Ok(Selected::Manifest(digest)) => return Ok(Ok(digest)),
                 Ok(Selected::Index(digest)) => {
-                    selected =
-                        select(&self.manifest(&reference.with_digest(digest), proxy).await?, architecture);
+                    selected = select(&self.manifest(&reference.with_digest(digest)).await?, architecture);
                 }
                 Err(why) => return Ok(Err(why)),
             }

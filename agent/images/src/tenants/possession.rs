@@ -65,7 +65,8 @@ impl Images {
         let Some(owner) = self.owner.as_deref() else { return Ok(()) };
         let readable = self.readable_blobs(owner).await?;
         for manifest in manifests {
-            let document = self.registry_manifest(&reference.with_digest(manifest)).await.map_err(refused)?;
+            let document =
+                self.inner.registries.manifest(&reference.with_digest(manifest)).await.map_err(refused)?;
             let mut blobs = blob_sizes(&document).map_err(invalid)?;
             if blobs.len() > MAX_BLOBS {
                 return Err(invalid(format!("{reference} has too many layers")));
@@ -112,7 +113,7 @@ impl Images {
             return Ok(());
         }
         let mut download =
-            self.registry_blob(reference, &digest, 0, Order::MirrorsFirst).await.map_err(refused)?;
+            self.inner.registries.blob(reference, &digest, 0, Order::MirrorsFirst).await.map_err(refused)?;
         if self.is_trusted_registry(reference) {
             return Ok(());
         }

@@ -50,9 +50,6 @@ const FORBIDDEN: &str = r#"
 {"upgrade": {"switch": {"id": 1}}}
 {"upgrade": "known_level"}
 {"image": {"names": {}}}
-{"image": {"proxy": {"registry": "r.invalid", "reference": "r.invalid/web:1", "target": "probe"}}}
-{"image": {"proxy": {"registry": "r.invalid", "reference": "r.invalid/web:1", "target": "manifest"}}}
-{"image": {"proxy": {"registry": "r.invalid", "reference": "r.invalid/web:1", "target": {"blob": {"digest": LAYER, "from": 0, "registry_first": false}}}}}
 {"image": {"copy": {"name": {"reference": "a:1", "digest": LAYER, "set_ms": 1}}}}
 {"image": {"loaded": {"name": {"reference": "a:1", "digest": LAYER, "set_ms": 1}}}}
 {"image": {"remove": {"reference": "hello:1"}}}

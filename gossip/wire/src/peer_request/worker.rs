@@ -121,10 +121,9 @@ impl PeerRequest {
                 UpgradeRequest::Switch { .. } | UpgradeRequest::KnownLevel => ToWorker,
             },
             PeerRequest::Image(request) => match request {
-                ImageRequest::Have { .. }
-                | ImageRequest::Blob { .. }
-                | ImageRequest::Proxy(_)
-                | ImageRequest::IsShared { .. } => FromWorker,
+                ImageRequest::Have { .. } | ImageRequest::Blob { .. } | ImageRequest::IsShared { .. } => {
+                    FromWorker
+                }
                 ImageRequest::Prune { .. } => ToWorker,
                 ImageRequest::Names { .. }
                 | ImageRequest::HaveInImages { .. }

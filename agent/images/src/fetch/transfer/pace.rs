@@ -82,7 +82,7 @@ impl Images {
         blob: &Digest,
         sample: Sample,
     ) -> bool {
-        let request = self.registry_blob(reference, blob, 0, Order::MirrorsFirst);
+        let request = self.inner.registries.blob(reference, blob, 0, Order::MirrorsFirst);
         let Ok(Ok(mut download)) = timeout(self.inner.timing.chunk_timeout, request).await else {
             return false;
         };

@@ -39,7 +39,9 @@ impl Transfer<'_> {
         let Some(size) = self.blob.size else { return self.pull_manifest(&pull.reference).await };
         let from = match self
             .images
-            .registry_blob(&pull.reference, &self.blob.digest, self.received(), pull.order)
+            .inner
+            .registries
+            .blob(&pull.reference, &self.blob.digest, self.received(), pull.order)
             .await
         {
             Ok(from) => from,
@@ -58,10 +60,11 @@ impl Transfer<'_> {
     }
 
     async fn pull_manifest(&mut self, reference: &Reference) -> Result<TransferEnd, content::Error> {
-        let bytes = match self.images.registry_manifest(&reference.with_digest(self.blob.digest)).await {
-            Ok(bytes) => bytes,
-            Err(error) => return Ok(TransferEnd::RegistryFailed(error)),
-        };
+        let bytes =
+            match self.images.inner.registries.manifest(&reference.with_digest(self.blob.digest)).await {
+                Ok(bytes) => bytes,
+                Err(error) => return Ok(TransferEnd::RegistryFailed(error)),
+            };
         let size = bytes.len() as u64;
         if size > ImageBlob::MAX_MANIFEST_BYTES {
             return Ok(TransferEnd::Invalid(format!("has {size} bytes under that digest")));
