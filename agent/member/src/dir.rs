@@ -54,11 +54,8 @@ pub enum DirError {
     )]
     Newer { path: PathBuf, by: String, format: u32 },
     #[error(
-        "{path} was written by covey {version}, and covey {} cannot use it. Nothing in it was changed. To move to this \
-         version, make backups with covey 1.0.0: `covey volume store set STORE --password-file FILE`, then `covey volume \
-         backup JOB/INDEX` for each task with volumes, and `covey snapshot save cell.json --password-file FILE`. Then start a \
-         new cell with new data directories, set the same store, and run `covey volume restore JOB/INDEX --on NODE` and \
-         `covey cell snapshot restore cell.json --password-file FILE`. See \"From 1.x\" in upgrades.md",
+        "{path} was written by covey {version}, and covey {} cannot use it. Nothing in it was changed. Start \
+         with a new directory",
         env!("CARGO_PKG_VERSION")
     )]
     EarlierMajor { path: PathBuf, version: String },

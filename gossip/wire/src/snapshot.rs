@@ -10,8 +10,6 @@ use serde::{Deserialize, Serialize};
 use crate::peer_request::NodeSnapshot;
 
 /// The format version. Increase it when older readers would misread a file, but not for new optional fields.
-///
-/// Format 1 was written by covey 1.x and must stay readable. `cli/tests/from-1.0.0` contains such a file.
 pub const FORMAT: u32 = 2;
 /// The largest file that is written or read.
 pub const MAX_SNAPSHOT_BYTES: u64 = 1 << 30;

@@ -116,10 +116,7 @@ pub use crate::{
         log_forwarding::{LogForwarding, LogSettings},
         network::{CellNetwork, MemberNetwork},
         recovery::{CellGeneration, Recoveries, RecoveryProof, RecoveryStep},
-        restore::{
-            AppliedKeyChange, BackupStep, KEY_CHANGES, KeyChange, KeyChangeKind, RestorePart, RestorePlan,
-            RestoredCell, RestoredJob, RestoredUser,
-        },
+        restore::{BackupStep, RestorePart, RestorePlan, RestoredCell, RestoredJob, RestoredUser},
         roster::Member,
         rotation::{NewAuthority, Rotation, RotationStage, RotationStep},
         settings::{NodeLossSettings, Settings},

@@ -219,8 +219,6 @@ impl FailureRecord {
 /// Sums over the tasks of a band that hold resources.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct BandAllocation {
-    // Snapshot files of covey 1.0 call it `limit`.
-    #[serde(alias = "limit")]
     pub request: Resources,
     pub reservation: Resources,
 }

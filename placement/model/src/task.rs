@@ -347,8 +347,6 @@ pub struct Report {
     #[serialize_always]
     pub exit: Option<Exit>,
     /// What the placer and the quota count for the task. [`Self::limit`] returns what the kernel enforces.
-    // Snapshot files of covey 1.0 call it `limit`.
-    #[serde(alias = "limit")]
     pub request: Resources,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub sizing: Sizing,

@@ -1,4 +1,4 @@
-//! Versions of covey. Major versions do not work together: only snapshots and backups pass from one to the next.
+//! Versions of covey. Major versions do not work together.
 
 /// The major version of this build.
 pub const MAJOR: u32 = match u32::from_str_radix(env!("CARGO_PKG_VERSION_MAJOR"), 10) {
@@ -7,7 +7,7 @@ pub const MAJOR: u32 = match u32::from_str_radix(env!("CARGO_PKG_VERSION_MAJOR")
 };
 
 /// The first number of a version such as `2.0.0-dev`. Returns `None` if the text does not begin with a number.
-pub fn major(version: &str) -> Option<u32> {
+fn major(version: &str) -> Option<u32> {
     version.split('.').next()?.parse().ok()
 }
 

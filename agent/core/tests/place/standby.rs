@@ -18,7 +18,7 @@ fn task(index: u32) -> Report {
     let report = json!({"key": key, "job": JobKey { owner: "ann".into(), name: "web".into() },
         "kind": "service", "band": "production", "priority": 1, "generation": Generation::default(),
         "version": Version { cell: 1, number: 1 }, "state": "running", "image": "hello:1", "digest": "",
-        "ports": {}, "restarts": 0, "restart_at": 0, "since_ms": 0, "limit": amounts, "reservation": amounts, "usage": amounts});
+        "ports": {}, "restarts": 0, "restart_at": 0, "since_ms": 0, "request": amounts, "reservation": amounts, "usage": amounts});
     serde_json::from_value(report).unwrap()
 }
 

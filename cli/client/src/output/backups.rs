@@ -10,7 +10,7 @@ use api::documents::{
     backups::{Backup, Store, VolumesCopied},
     images::Image,
 };
-use ledger::{KeyChangeKind, RestorePlan};
+use ledger::RestorePlan;
 use model::{ids::JobKey, image::Pinned};
 use wire::snapshot::CellSnapshot;
 
@@ -162,17 +162,6 @@ pub(crate) fn restore_plan(
     for (names, what) in [(set, "sets the alert receivers"), (left_out, "note: alert receivers omitted")] {
         let names: Vec<String> = names.into_iter().map(text).collect();
         lines.extend((!names.is_empty()).then(|| format!("{what}: {}", names.join(", "))));
-    }
-    for applied in &plan.key_changes {
-        let key = applied.change.key;
-        let jobs = named(&applied.jobs);
-        lines.push(match applied.change.kind {
-            KeyChangeKind::Removed => format!("removed key: `{key}` is dropped from {jobs}"),
-            KeyChangeKind::KeptDefault { .. } => continue,
-            KeyChangeKind::NewDefault { old, new } => {
-                format!("new default: `{key}` is now {new} instead of {old} for {jobs}")
-            }
-        });
     }
     if snapshot.ledger.freeze.is_some() {
         lines.push("note: that cell was frozen; the freeze is not restored".into());

@@ -206,7 +206,7 @@ fn lies(attacker: &mut Attacker, n1: &Node<'_>, other: &Value) {
         json!({
             "key": task_of(n1, name), "job": {"owner": "root", "name": name}, "kind": "service", "band": "batch", "priority": 150,
             "generation": generation, "version": {"cell": 1, "number": 1}, "state": "running", "image": "", "digest": "", "ports": {},
-            "restarts": 0, "restart_at": 0, "ready": true, "since_ms": 0, "limit": {}, "reservation": {}, "usage": {},
+            "restarts": 0, "restart_at": 0, "ready": true, "since_ms": 0, "request": {}, "reservation": {}, "usage": {},
         })
     };
     let node = json!({

@@ -3,7 +3,6 @@
 //! The snapshot's jobs become new submissions. They were admitted before, so quotas and bounds are not
 //! checked again.
 
-mod key_changes;
 mod plan;
 
 use std::{
@@ -31,10 +30,7 @@ use crate::{
     wording::excerpt,
 };
 
-pub use self::{
-    key_changes::{AppliedKeyChange, KEY_CHANGES, KeyChange, KeyChangeKind},
-    plan::RestorePlan,
-};
+pub use self::plan::RestorePlan;
 
 /// One entry of a restore. It is applied atomically, in the order of its fields.
 #[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]

@@ -71,9 +71,6 @@ pub enum SkipCause {
     Overlap { run: String },
     /// The ledger rejected the run, for example because of a quota.
     Rejected(Rejection),
-    /// A sentence in a snapshot of covey 1.x.
-    #[serde(untagged)]
-    Legacy(String),
 }
 
 /// Why the placer has failed all remaining tasks of a batch job.
@@ -89,9 +86,6 @@ pub enum BatchFailure {
     /// A gang has no retries left.
     #[display("the gang has no retries left: {last}")]
     Gang { last: Box<GangEnd> },
-    /// A sentence in a snapshot of covey 1.x.
-    #[serde(untagged)]
-    Legacy(String),
 }
 
 /// What has become of a job for which another job waits in vain.

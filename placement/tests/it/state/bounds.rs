@@ -1,6 +1,6 @@
 //! The ledger stays small, whatever clients send.
 
-use ledger::{Answer, BatchFailure, Command, Entry, Expect, Ledger, SkipCause, UpdateCause};
+use ledger::{Answer, Command, Entry, Expect, Ledger};
 use model::{
     error::Refusal,
     ids::{Principal, RequestId},
@@ -114,13 +114,4 @@ fn a_stored_rejection_has_data_and_is_worded_when_it_is_read() {
     assert_eq!(json!(answer), stored);
     let Answer::Refused(rejection) = serde_json::from_value(stored).unwrap() else { panic!("not refused") };
     assert_eq!(rejection.refusal(), Refusal::no_job(&key("ann/web")));
-}
-
-#[test]
-fn the_sentences_in_snapshots_of_version_1_stay_readable() {
-    let text = "any sentence";
-    assert_eq!(serde_json::from_value::<UpdateCause>(json!(text)).unwrap().to_string(), text);
-    assert_eq!(serde_json::from_value::<BatchFailure>(json!(text)).unwrap().to_string(), text);
-    assert_eq!(serde_json::from_value::<SkipCause>(json!(text)).unwrap().to_string(), text);
-    assert_eq!(serde_json::from_value::<SkipCause>(json!(SkipCause::Frozen)).unwrap(), SkipCause::Frozen);
 }

@@ -122,7 +122,7 @@ fn a_restored_service_starts_with_the_count_that_it_had() {
     let mut saved = cell(json!({"count": {"max": 5}}));
     propose(&mut saved, 4);
     let mut world = three();
-    let plan = RestorePlan::new(&saved.ledger, &world.ledger, false, &job("covey", "proxy"), &[]).unwrap();
+    let plan = RestorePlan::new(&saved.ledger, &world.ledger, false, &job("covey", "proxy")).unwrap();
     for part in plan.parts {
         world.entry(Command::Backup(BackupStep::Restore(Box::new(part))));
     }

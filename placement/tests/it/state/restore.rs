@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use ledger::{
-    Answer, BackupStep, BackupStore, Command, Completion, Entry, Expect, Holder, KeyChange, KeyChangeKind,
-    LeaseChanges, Ledger, RestorePlan, Role, Sealed, SnapshotSchedule,
+    Answer, BackupStep, BackupStore, Command, Completion, Entry, Expect, Holder, LeaseChanges, Ledger,
+    RestorePlan, Role, Sealed, SnapshotSchedule,
 };
 use model::{
     error::ErrorCode,
@@ -63,7 +63,7 @@ fn log_in(ledger: &mut Ledger, key: u8) {
 }
 
 fn plan(saved: &Ledger, present: &Ledger) -> RestorePlan {
-    RestorePlan::new(saved, present, false, &job("ann", "own"), &[]).unwrap()
+    RestorePlan::new(saved, present, false, &job("ann", "own")).unwrap()
 }
 
 fn restore(saved: &Ledger, present: &mut Ledger, at_ms: u64) -> RestorePlan {
@@ -102,10 +102,7 @@ fn a_restore_starts_changes_and_stops_jobs_and_repeats_no_success() {
     {
         apply(&mut present, submission(name, document));
     }
-    assert_eq!(
-        names(&RestorePlan::new(&saved, &present, true, &job("ann", "own"), &[]).unwrap().stop),
-        "kind"
-    );
+    assert_eq!(names(&RestorePlan::new(&saved, &present, true, &job("ann", "own")).unwrap().stop), "kind");
     let done = restore(&saved, &mut present, 2_000);
     assert_eq!(
         [&done.start, &done.change, &done.stop].map(|jobs| names(jobs)),
@@ -133,7 +130,7 @@ fn many_jobs_come_in_parts_and_a_conflict_is_found_before_the_first() {
     apply(&mut saved, submission("web", published.clone()));
     apply(&mut present, submission("other", published));
     assert_eq!(
-        RestorePlan::new(&saved, &present, true, &job("ann", "own"), &[]).unwrap_err().code,
+        RestorePlan::new(&saved, &present, true, &job("ann", "own")).unwrap_err().code,
         ErrorCode::Conflict
     );
     assert_eq!(names(&plan(&saved, &present).stop), "other");
@@ -270,56 +267,6 @@ fn rules_of_alerts_come_back() {
     assert_ne!(present.settings.alerts, saved.settings.alerts);
     restore(&saved, &mut present, 0);
     assert_eq!(present.settings.alerts, saved.settings.alerts);
-}
-
-const NEW_DEFAULT: KeyChangeKind = KeyChangeKind::NewDefault { old: "a", new: "b" };
-
-#[test]
-fn jobs_of_an_earlier_major_version_lose_removed_keys_and_are_listed_with_new_defaults() {
-    let table = [
-        KeyChange { since_major: 2, key: "task.gone", kind: KeyChangeKind::Removed },
-        KeyChange { since_major: 2, key: "task.volumes[].gone", kind: KeyChangeKind::Removed },
-        KeyChange { since_major: 2, key: "unused", kind: KeyChangeKind::Removed },
-        KeyChange { since_major: 2, key: "update.watch", kind: NEW_DEFAULT },
-        KeyChange { since_major: 2, key: "task.volumes[].read_only", kind: NEW_DEFAULT },
-    ];
-    let mut saved = cell("old");
-    apply(&mut saved, submission("plain", json!({})));
-    let db = json!({
-        "count": 2, "update": {"watch": "1s"}, "override": [{"index": [1], "cpu": 1}],
-        "task": {"volumes": [{"name": "data", "path": "/data"}]},
-    });
-    apply(&mut saved, submission("db", db));
-    // This version refuses these keys, so only another version can have stored them.
-    let key = job("ann", "db");
-    let mut record = (*saved.jobs[&key]).clone();
-    let valid = record.document.clone();
-    record.document["task"]["gone"] = json!(1);
-    record.document["override"][0]["gone"] = json!(2);
-    record.document["task"]["volumes"][0]["gone"] = json!(3);
-    saved.jobs.insert(key.clone(), record.into());
-
-    let mut present = cell("new");
-    let plan_of = |version: &str, present: &Ledger| {
-        RestorePlan::new(&saved, present, false, &job("root", "own"), &KeyChange::since(version, &table))
-    };
-    let refusal = plan_of("2.0.0-dev", &present).unwrap_err();
-    assert!(refusal.message.contains("unknown key"), "{refusal}");
-
-    let plan = plan_of("1.0.0", &present).unwrap();
-    let listed: Vec<_> = plan.key_changes.iter().map(|it| (it.change.key, it.jobs.clone())).collect();
-    let expected = [
-        ("task.gone", vec![key.clone()]),
-        ("task.volumes[].gone", vec![key.clone()]),
-        ("update.watch", vec![job("ann", "plain")]),
-        ("task.volumes[].read_only", vec![key.clone()]),
-    ];
-    assert_eq!(listed, expected);
-    for part in plan.parts {
-        apply(&mut present, Command::Backup(BackupStep::Restore(part.into())));
-    }
-    assert_eq!(present.jobs[&key].document, valid);
-    assert_eq!(plan_of("1.0.0", &present).unwrap().unchanged, 2, "a second restore changes nothing");
 }
 
 #[test]

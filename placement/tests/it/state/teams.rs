@@ -40,7 +40,7 @@ fn assert_rejected(world: &World, command: Command, expected: &str) {
 }
 
 fn restore(saved: &Ledger, present: &mut Ledger) {
-    let plan = RestorePlan::new(saved, present, false, &job("root", "own"), &[]).unwrap();
+    let plan = RestorePlan::new(saved, present, false, &job("root", "own")).unwrap();
     for part in plan.parts {
         present.try_command(1_000, Command::Backup(BackupStep::Restore(part.into()))).unwrap();
     }

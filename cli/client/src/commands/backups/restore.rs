@@ -6,9 +6,9 @@ use api::{
     documents::{List, images::Image},
 };
 use artifacts::secrets::{Opened, Opener};
-use ledger::{KEY_CHANGES, KeyChange, KeyChangeKind, ROOT, RestorePlan};
+use ledger::{ROOT, RestorePlan};
 use model::{error::ErrorCode, ids::JobKey, job::eligibility::PROXY_JOB};
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::snapshot::{CellSnapshot, SavedSecret};
 
 use super::{download, load};
@@ -35,9 +35,7 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
     }
     let tables = receivers.iter().filter_map(|document| document["receiver"].as_array()).flatten();
     let named: Vec<&str> = tables.filter_map(|table| table["name"].as_str()).collect();
-    let key_changes = KeyChange::since(&snapshot.covey_snapshot.version, KEY_CHANGES);
-    let plan =
-        RestorePlan::new(&snapshot.ledger, &present.ledger, args.keep_others, &proxy_job(), &key_changes)?;
+    let plan = RestorePlan::new(&snapshot.ledger, &present.ledger, args.keep_others, &proxy_job())?;
     let omitted = snapshot.omitted_secrets
         + snapshot.secrets.as_ref().map_or(0, |it| it.count).saturating_sub(secrets.len());
     secrets.retain(|secret| !earlier_owners.contains(&secret.owner));
@@ -45,7 +43,8 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
         "restored": !args.dry_run, "start": names(&plan.start), "change": names(&plan.change), "stop": names(&plan.stop),
         "unchanged": plan.unchanged, "ended": plan.ended, "with_volumes": names(&plan.with_volumes),
         "secrets": secrets.len(), "omitted_secrets": omitted, "receivers": named,
-        "removed_keys": removed_keys(&plan), "new_defaults": new_defaults(&plan),
+        // Always empty, but scripts may read them.
+        "removed_keys": [], "new_defaults": [],
     });
     if !earlier_owners.is_empty() {
         document["omitted_owners"] = json!(earlier_owners);
@@ -96,25 +95,6 @@ fn names(jobs: &[JobKey]) -> Vec<String> {
     jobs.iter().map(ToString::to_string).collect()
 }
 
-/// The keys that are dropped from restored jobs, for `--json`.
-fn removed_keys(plan: &RestorePlan) -> Vec<Value> {
-    let removed = plan.key_changes.iter().filter(|applied| applied.change.kind == KeyChangeKind::Removed);
-    removed.map(|applied| json!({"key": applied.change.key, "jobs": names(&applied.jobs)})).collect()
-}
-
-/// The keys for which restored jobs get another default, for `--json`.
-fn new_defaults(plan: &RestorePlan) -> Vec<Value> {
-    let mut items = Vec::new();
-    for applied in &plan.key_changes {
-        if let KeyChangeKind::NewDefault { old, new } = applied.change.kind {
-            items.push(
-                json!({"key": applied.change.key, "old": old, "new": new, "jobs": names(&applied.jobs)}),
-            );
-        }
-    }
-    items
-}
-
 fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failure> {
     let sealed = snapshot.secrets.as_ref().filter(|sealed| sealed.count > 0 || sealed.receivers.is_some());
     let Some(sealed) = sealed.filter(|_| !args.without_secrets) else { return Ok(Opened::default()) };
@@ -133,32 +113,42 @@ fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failu
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use ledger::{Command, Entry, Ledger};
-    use model::ids::CellId;
+    use ledger::{Command, Entry, Expect, Ledger};
+    use model::{ids::CellId, volume::VolumeKey};
+    use wire::snapshot::{FORMAT, SnapshotHeader};
 
     use super::*;
 
-    const TABLE: &[KeyChange] = &[
-        KeyChange { since_major: 2, key: "public", kind: KeyChangeKind::Removed },
-        KeyChange { since_major: 2, key: "stop_after", kind: KeyChangeKind::Removed },
-        KeyChange { since_major: 2, key: "task.dns", kind: KeyChangeKind::Removed },
-        KeyChange { since_major: 2, key: "task.pids", kind: KeyChangeKind::Removed },
-        KeyChange { since_major: 2, key: "task.volumes[].no_such_key", kind: KeyChangeKind::Removed },
-        KeyChange {
-            since_major: 2,
-            key: "task.volumes[].read_only",
-            kind: KeyChangeKind::NewDefault { old: "false", new: "true" },
-        },
-    ];
+    fn new_cell(id: &str) -> Ledger {
+        let mut ledger = Ledger::default();
+        let create = Command::CreateCell { cell: CellId(id.into()), name: id.into(), generation: 1 };
+        ledger.apply(1, &Entry::new(None, 0, create));
+        ledger
+    }
 
     fn restore_into_a_new_cell() -> (CellSnapshot, RestorePlan) {
-        let file = include_bytes!("../../../../tests/from-1.0.0/cell.json");
-        let snapshot = snapshot_file::parse(file, "cell.json".as_ref()).unwrap();
-        let mut present = Ledger::default();
-        let create = Command::CreateCell { cell: CellId("c".into()), name: "new".into(), generation: 1 };
-        present.apply(1, &Entry::new(None, 0, create));
-        let changes = KeyChange::since(&snapshot.covey_snapshot.version, TABLE);
-        let plan = RestorePlan::new(&snapshot.ledger, &present, false, &proxy_job(), &changes).unwrap();
+        let mut ledger = new_cell("old");
+        let job = JobKey { owner: ROOT.into(), name: "db".into() };
+        let task = json!({"image": "hello:1", "volumes": [{"name": "data", "path": "/data"}]});
+        let submit = Command::Submit {
+            job: job.clone(),
+            document: json!({"name": "db", "task": task}),
+            images: [("hello:1".into(), format!("sha256:{}", "0a".repeat(32)))].into(),
+            expect: Expect::Absent,
+            again: false,
+            force: false,
+        };
+        ledger.apply(2, &Entry::new(None, 0, submit));
+        let mut plan = RestorePlan::new(&ledger, &new_cell("new"), false, &proxy_job()).unwrap();
+        plan.awaited_volumes = vec![VolumeKey { job, index: 0 }];
+        let snapshot = CellSnapshot {
+            covey_snapshot: SnapshotHeader { format: FORMAT, version: "2.0.0".into() },
+            taken_ms: 0,
+            ledger,
+            reports: Vec::new(),
+            secrets: None,
+            omitted_secrets: 0,
+        };
         (snapshot, plan)
     }
 
@@ -172,28 +162,5 @@ mod tests {
         let digests = jobs.flat_map(|job| job.submission.images.values().cloned());
         let known: Vec<Image> = digests.map(|digest| Image { digest, ..Image::default() }).collect();
         assert_eq!(output::missing_images(&plan, &known), "");
-    }
-
-    #[test]
-    fn the_plan_for_a_snapshot_of_1_0_0_lists_removed_keys_and_new_defaults() {
-        let (snapshot, plan) = restore_into_a_new_cell();
-        assert_eq!(
-            removed_keys(&plan),
-            ["public", "stop_after", "task.dns", "task.pids"]
-                .map(|key| json!({"key": key, "jobs": ["root/web"]}))
-        );
-        assert_eq!(
-            new_defaults(&plan),
-            [
-                json!({"key": "task.volumes[].read_only", "old": "false", "new": "true", "jobs": ["root/db", "root/web"]})
-            ]
-        );
-        let text = output::restore_plan(&snapshot, &plan, 0, 0, &[]);
-        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(text.contains("removed key: `task.pids` is dropped from web"), "{text}");
-        assert!(
-            text.contains("new default: `task.volumes[].read_only` is now true instead of false for db, web"),
-            "{text}"
-        );
     }
 }

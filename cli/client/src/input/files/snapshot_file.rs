@@ -2,7 +2,6 @@
 
 use std::{fs::File, path::Path};
 
-use ledger::level::LEVEL;
 use model::{
     error::{ErrorCode, Refusal},
     version::is_earlier_major,
@@ -41,12 +40,13 @@ pub(crate) fn parse(bytes: &[u8], path: &Path) -> Result<CellSnapshot, Refusal> 
     };
     let SnapshotHeader { format, version } =
         serde_json::from_slice::<Any>(bytes).map_err(unreadable)?.covey_snapshot;
-    let known = (format <= FORMAT).then(|| serde_json::from_slice::<CellSnapshot>(bytes));
-    let mut known = known.transpose().map_err(unreadable)?;
-    if let Some(snapshot) = known.as_mut().filter(|_| is_earlier_major(&version)) {
-        // Levels start again with each major version, so the level in the file means nothing to this one.
-        snapshot.ledger.level = LEVEL;
+    if is_earlier_major(&version) {
+        let older =
+            format!("was written by covey {}, which this version cannot read", version.escape_debug());
+        return Err(invalid(older, Some("restore it with covey 2.0.0, and upgrade that cell")));
     }
+    let known = (format <= FORMAT).then(|| serde_json::from_slice::<CellSnapshot>(bytes));
+    let known = known.transpose().map_err(unreadable)?;
     let known = known.filter(|snapshot| snapshot.ledger.level <= runtime::ledger_level());
     let newer = format!("has the newer format of covey {}", version.escape_debug());
     known.ok_or_else(|| invalid(newer, Some("use that version")))

@@ -14,8 +14,8 @@ const SKIPPED: [&str; 8] =
     ["tests", "tests.rs", "fuzz", "target", "book", "book.rs", "commands.md", "short_forms.rs"];
 /// After these, "covey" is part of a noun or a path, as in "a covey token".
 const BEFORE_NOUNS: [&str; 5] = [" a ", "A ", " the ", " other ", "/"];
-/// A command that the reader runs with covey 1.0.0, and the name of a channel of the page.
-const EXCEPTIONS: [&str; 2] = ["snapshot save cell.json --password-file", "stream of "];
+/// The name of a channel of the page.
+const EXCEPTIONS: [&str; 1] = ["stream of "];
 const COMMAND_ENDS: [char; 12] = ['`', '"', '\'', '\n', '\\', ';', ',', '|', '&', '(', ')', '<'];
 
 /// Whether `word` is literal text, as opposed to a placeholder or a number.

@@ -8,7 +8,7 @@ use model::{
 };
 use serde_json::Value;
 
-use super::{AppliedKeyChange, KeyChange, RestorePart, RestoredCell, RestoredJob, RestoredUser};
+use super::{RestorePart, RestoredCell, RestoredJob, RestoredUser};
 use crate::{
     BackupStep, Command, Expect, JobRecord, Ledger, Submission, VolumeCopy, jobs::submit_all::after,
 };
@@ -33,31 +33,20 @@ pub struct RestorePlan {
     pub with_volumes: Vec<JobKey>,
     /// The tasks that will wait for `covey volume restore`, because no node has their data.
     pub awaited_volumes: Vec<VolumeKey>,
-    /// The removed keys and new defaults that affect at least one job of the snapshot.
-    pub key_changes: Vec<AppliedKeyChange>,
     /// The entries to apply, in order. The first contains no jobs.
     pub parts: Vec<RestorePart>,
 }
 
 impl RestorePlan {
     /// Plans the restore of `saved` over `present`. Jobs that `saved` lacks are stopped unless `keep` is set.
-    /// `own` is a job that covey manages itself, and is skipped. `key_changes` lists the changes since the
-    /// version that wrote the snapshot.
+    /// `own` is a job that covey manages itself, and is skipped.
     ///
     /// # Errors
     /// Fails if the current ledger would reject one of the parts.
-    pub fn new(
-        saved: &Ledger,
-        present: &Ledger,
-        keep: bool,
-        own: &JobKey,
-        key_changes: &[KeyChange],
-    ) -> Result<RestorePlan, Refusal> {
+    pub fn new(saved: &Ledger, present: &Ledger, keep: bool, own: &JobKey) -> Result<RestorePlan, Refusal> {
         let mut plan = RestorePlan::default();
         let mut changed = Vec::new();
         let mut started = Vec::new();
-        plan.key_changes =
-            key_changes.iter().map(|&change| AppliedKeyChange { change, jobs: Vec::new() }).collect();
         // Scheduled runs are not restored, because their schedules create them.
         let is_intent = |key: &JobKey, record: &JobRecord| record.run.is_none() && key != own;
         for (key, record) in saved.jobs.iter().filter(|(key, record)| is_intent(key, record)) {
@@ -68,11 +57,6 @@ impl RestorePlan {
             let mut job = restored(saved, key, record);
             let now = present.jobs.get(key);
             let Submission { document, images, expect, .. } = &mut job.submission;
-            for applied in &mut plan.key_changes {
-                if applied.change.apply(document) {
-                    applied.jobs.push(key.clone());
-                }
-            }
             let counts = |now: &JobRecord| !now.is_ended() || now.is_finished() && now.all_succeeded();
             if now.is_some_and(|now| counts(now) && now.is_made_of(&document.clone().into(), images)) {
                 plan.unchanged += 1;
@@ -90,7 +74,6 @@ impl RestorePlan {
             plan.start.push(key.clone());
             started.push(job);
         }
-        plan.key_changes.retain(|applied| !applied.jobs.is_empty());
         let live =
             present.jobs.iter().filter(|(key, record)| !keep && is_intent(key, record) && !record.is_ended());
         plan.stop.extend(live.map(|(key, _)| key).filter(|key| !is_live(saved, key)).cloned());

@@ -44,9 +44,6 @@ pub enum UpdateCause {
     RolledBackTo { by: String, number: u64 },
     /// The new version exceeded a limit on the proxy's metrics. `why` quotes the measurement.
     ProxyGateFailed { why: String },
-    /// A sentence in a snapshot of covey 1.x.
-    #[serde(untagged)]
-    Legacy(String),
 }
 
 /// The task for which an update was waiting when its deadline passed.
@@ -73,8 +70,7 @@ impl UpdateCause {
         let mut cause = self.clone();
         if let Self::TaskFailed { why: quote, .. }
         | Self::NoProgress { task: Some(StuckTask { reason: Some(quote), .. }), .. }
-        | Self::ProxyGateFailed { why: quote }
-        | Self::Legacy(quote) = &mut cause
+        | Self::ProxyGateFailed { why: quote } = &mut cause
         {
             *quote = truncate(std::mem::take(quote), MAX_REASON_BYTES);
         }
@@ -116,7 +112,6 @@ impl fmt::Display for UpdateCause {
             Self::Aborted { by } => write!(f, "{by} aborted the update"),
             Self::RolledBack { by } => write!(f, "{by} requested a rollback"),
             Self::RolledBackTo { by, number } => write!(f, "{by} rolled back to version {}", number),
-            Self::Legacy(text) => f.write_str(text),
         }
     }
 }
