@@ -15,7 +15,7 @@ use agent_member::{
 };
 use agent_node::observe::metrics::{load::LoadSampler, task_metrics::Scraper};
 use model::error::Refusal;
-use wire::observe::monitoring::{MonitoringRequest, MonitoringResponse};
+use wire::peer_request::monitoring::{MonitoringRequest, MonitoringResponse};
 
 use self::evaluate::HandOver;
 use crate::survey::Surveyor;

@@ -42,7 +42,7 @@ use tokio::{
 };
 use wire::{
     diagnosis::{BlockingFirewall, DiskState, MeshDiagnosis, NodeDiagnosis, Reachability},
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::{Pong, ask},
 };
 
 use crate::{
@@ -131,7 +131,7 @@ pub async fn examine_cell(examiner: &Examiner) -> Doctor {
             } else {
                 DEAD_NODE_PING_TIMEOUT
             };
-            (node, peers.ask_within(node, &PeerRequest::Diagnose, patience).await)
+            (node, peers.ask_within(node, &ask::Diagnose, patience).await)
         });
     }
     let list = examiner.local_services.borrow().list.clone();
@@ -170,10 +170,7 @@ pub async fn examine_cell(examiner: &Examiner) -> Doctor {
     facts.examined.insert(cell.me(), own);
     while let Some(answer) = asked.join_next().await {
         match answer {
-            Ok((node, Ok(PeerResponse::Diagnosis(examined)))) => drop(facts.examined.insert(node, *examined)),
-            Ok((node, Ok(_))) => {
-                drop(facts.unresponsive.insert(node, "it sent an unexpected response".to_owned()))
-            }
+            Ok((node, Ok(examined))) => drop(facts.examined.insert(node, *examined)),
             Ok((node, Err(error))) => drop(facts.unresponsive.insert(node, error.without_node_name())),
             Err(error) => tracing::warn!("one of the checks was interrupted: {error}"),
         }
@@ -312,11 +309,11 @@ async fn measure_reachability(peers: Peers, node: NodeId) -> Reachability {
     let patience = if peers.is_alive(node) { PING_TIMEOUT } else { DEAD_NODE_PING_TIMEOUT };
     let sent = clock::machine_now().wall_ms;
     let before = Instant::now();
-    let answer = peers.ask_within(node, &PeerRequest::Ping, patience).await;
+    let answer = peers.ask_within(node, &ask::Ping, patience).await;
     let took = before.elapsed();
     let unreached = |why: String| Reachability { node, error: Some(why), ..Reachability::default() };
     match answer {
-        Ok(PeerResponse::Pong { wall_ms, applied, .. }) => {
+        Ok(Pong { wall_ms, applied, .. }) => {
             let half = u64::try_from(took.as_millis() / 2).unwrap_or(0);
             let ahead = i128::from(wall_ms) - i128::from(sent.saturating_add(half));
             Reachability {
@@ -327,7 +324,7 @@ async fn measure_reachability(peers: Peers, node: NodeId) -> Reachability {
                 ..Reachability::default()
             }
         }
-        Ok(_) => unreached("it sent an unexpected response".to_owned()),
+
         Err(error) => unreached(error.without_node_name()),
     }
 }

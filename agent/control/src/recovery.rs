@@ -43,7 +43,7 @@ use tokio::{
     sync::watch,
     time::{Instant, timeout},
 };
-use wire::recovery::RecoveryRequest;
+use wire::peer_request::recovery::RecoveryRequest;
 
 use crate::{domains, roster};
 

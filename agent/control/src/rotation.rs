@@ -20,10 +20,7 @@ use ledger::Ledger;
 use model::ids::NodeId;
 use raft::Role;
 use tokio::time::sleep;
-use wire::{
-    peer_request::{PeerRequest, PeerResponse},
-    rotation::Authorities,
-};
+use wire::{peer_request::ask, rotation::Authorities};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for a node's response before retrying.
@@ -116,10 +113,7 @@ async fn supply_leader(cell: &Cell, who: &IdentityHandle, ledger: &Ledger) -> bo
 
 /// Queries which authorities a node has. Returns `None` if it does not respond.
 async fn authorities_of(cell: &Cell, node: NodeId) -> Option<Authorities> {
-    match cell.peers.ask_within(node, &PeerRequest::Authorities, ANSWER_TIMEOUT).await {
-        Ok(PeerResponse::Authorities(has)) => Some(has),
-        _ => None,
-    }
+    cell.peers.ask_within(node, &ask::Authorities, ANSWER_TIMEOUT).await.ok()
 }
 
 /// While this node sees no other member, checks whether they use a different authority, and logs what to do

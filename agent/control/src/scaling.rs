@@ -13,8 +13,7 @@ use model::ids::NodeId;
 use tokio::time::{Instant, sleep_until, timeout};
 use wire::{
     load::{LoadQuery, NodeLoad},
-    observe::monitoring::{MonitoringRequest, MonitoringResponse},
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::monitoring,
 };
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,12 +56,8 @@ async fn ask(cell: &Cell, own: &LoadSampler, node: NodeId, query: LoadQuery) -> 
     }
     let tasks = query.tasks.len();
     let proxied = query.proxied.len();
-    let request = PeerRequest::Monitoring(MonitoringRequest::Load(query));
-    match cell.peers.ask_within(node, &request, RESPONSE_TIMEOUT).await {
-        Ok(PeerResponse::Monitoring(MonitoringResponse::Load(load))) => {
-            (load.tasks.len() <= tasks && load.proxied.len() <= proxied).then_some((node, load))
-        }
-        // The placer's core treats the node's load as unknown.
-        _ => None,
-    }
+    let request = monitoring::ask::Load(query);
+    // Without a response, the placer's core treats the node's load as unknown.
+    let load = cell.peers.ask_within(node, &request, RESPONSE_TIMEOUT).await.ok()?;
+    (load.tasks.len() <= tasks && load.proxied.len() <= proxied).then_some((node, load))
 }

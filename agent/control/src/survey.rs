@@ -17,7 +17,7 @@ use agent_member::{
 use agent_node::runner::Containers;
 use host::clock;
 use tokio::{sync::Mutex, task::JoinSet};
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::peer_request::ask;
 
 use self::reports::cell_view;
 use crate::turns::Turns;
@@ -94,14 +94,14 @@ pub async fn add_last_lines(surveyor: &Surveyor, survey: &mut Survey, before: Op
                     .map(|line| (failed, line)),
             );
         } else if peers.is_alive(failed.node) {
-            let request = PeerRequest::LastLine { task };
+            let request = ask::LastLine { task };
             asked.spawn(
                 async move { (failed, peers.ask_within(failed.node, &request, LAST_LINE_TIMEOUT).await) },
             );
         }
     }
     while let Some(answer) = asked.join_next().await {
-        if let Ok((failed, Ok(PeerResponse::LastLine { text }))) = answer {
+        if let Ok((failed, Ok(text))) = answer {
             survey.last_lines.insert(failed, text);
         }
     }

@@ -11,7 +11,7 @@ use tokio::{
 };
 use wire::{
     images::{ImageRequest, ImageResponse},
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::ask,
 };
 
 use crate::Images;
@@ -33,13 +33,10 @@ type Answered = (NodeId, Result<ImageResponse, String>);
 
 impl Images {
     pub(crate) async fn ask(self, node: NodeId, request: ImageRequest) -> Answered {
-        let request = PeerRequest::Image(request);
+        let request = ask::Image(request);
         let within = self.inner.timing.request_timeout;
-        match self.inner.cell.peers.ask_within(node, &request, within).await {
-            Ok(PeerResponse::Image(response)) => (node, Ok(response)),
-            Ok(_) => (node, Err(format!("unexpected response from node {node}"))),
-            Err(error) => (node, Err(error.to_string())),
-        }
+        let response = self.inner.cell.peers.ask_within(node, &request, within).await;
+        (node, response.map_err(|error| error.to_string()))
     }
 
     /// Returns all other live full nodes. Workers keep no names or replicas, and never serve images.

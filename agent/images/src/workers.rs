@@ -13,7 +13,7 @@ use oci_image::digest::Digest;
 use tokio::task::spawn_blocking;
 use wire::{
     images::{Credential, ImageRequest},
-    peer_request::{PeerRequest, PeerResponse, worker::WorkerRequest},
+    peer_request::{PeerResponse, worker},
 };
 
 use crate::{Images, handle_request};
@@ -77,9 +77,7 @@ impl Images {
         let cell = &self.inner.cell;
         let is_needed = cell.peers.is_worker_here() && self.inner.registries.reference(image).is_some();
         let Some(placer) = cell.placer().filter(|_| is_needed) else { return };
-        if let Ok(PeerResponse::Credentials(lent)) =
-            cell.peers.ask(placer, &PeerRequest::Worker(WorkerRequest::Credentials)).await
-        {
+        if let Ok(lent) = cell.peers.ask(placer, &worker::ask::Credentials).await {
             self.inner.registries.replace_credentials(lent);
         }
     }

@@ -29,8 +29,8 @@ use tokio::{
     time::timeout,
 };
 use wire::{
-    peer_request::{PeerRequest, PeerResponse},
-    recovery::{RecoveryRequest, Standing},
+    peer_request::{Ask, Pong, ask},
+    recovery::Standing,
 };
 
 use self::{
@@ -234,9 +234,7 @@ impl Cell {
         let Some(placer) = self.placer().filter(|placer| *placer != self.me()) else { return };
         let mut applied = self.ledger.applied_index();
         let caught_up = async {
-            if let Ok(PeerResponse::Pong { applied: Some(there), .. }) =
-                self.peers.ask(placer, &PeerRequest::Ping).await
-            {
+            if let Ok(Pong { applied: Some(there), .. }) = self.peers.ask(placer, &ask::Ping).await {
                 // If the ledger has shut down, there is nothing left to wait for.
                 let _ = applied.wait_for(|here| *here >= there).await;
             }
@@ -246,7 +244,7 @@ impl Cell {
     }
 
     /// Sends a request to all other live members. Also returns the names of the members that are not alive.
-    pub fn ask_members(&self, question: &PeerRequest, within: Duration) -> (Asked, Vec<String>) {
+    pub fn ask_members<A: Ask>(&self, question: &A, within: Duration) -> (Asked<A::Response>, Vec<String>) {
         let ledger = self.state();
         let others = ledger.roster.iter().filter(|(node, _)| **node != self.me());
         let (alive, dead): (Vec<_>, Vec<_>) = others.partition(|(node, _)| self.peers.is_alive(**node));
@@ -256,10 +254,7 @@ impl Cell {
 
     /// Queries the state of another node's ledger. Returns `None` if the node does not respond in time.
     pub async fn standing(&self, node: NodeId, within: Duration) -> Option<Standing> {
-        match self.peers.ask_within(node, &PeerRequest::Recovery(RecoveryRequest::Standing), within).await {
-            Ok(PeerResponse::Standing(standing)) => Some(standing),
-            _ => None,
-        }
+        self.peers.ask_within(node, &wire::peer_request::recovery::ask::Standing, within).await.ok()
     }
 
     /// Whether the cell has admitted a node. A certificate alone does not prove this, because any former

@@ -16,7 +16,7 @@ use tokio::{
     task::{JoinSet, spawn_blocking},
     time::{Instant, sleep, timeout},
 };
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::peer_request::{Pong, ask};
 
 use crate::{
     cell::{Cell, peers::Peers},
@@ -116,9 +116,9 @@ async fn ask_witnesses(cell: &Cell) -> Comparison {
 /// Returns the clocks of a full node, and the monotonic time at which it probably read them.
 async fn ping(peers: Peers, node: NodeId) -> Option<(Reading, u64)> {
     let sent_ms = clock::now().mono_ms;
-    let answer = timeout(PING_TIMEOUT, peers.ask(node, &PeerRequest::Ping)).await;
+    let answer = timeout(PING_TIMEOUT, peers.ask(node, &ask::Ping)).await;
     let took_ms = clock::now().mono_ms.saturating_sub(sent_ms);
-    let Ok(Ok(PeerResponse::Pong { wall_ms, cell_ms, .. })) = answer else { return None };
+    let Ok(Ok(Pong { wall_ms, cell_ms, .. })) = answer else { return None };
     // The timeout does not count while this machine is suspended.
     let is_usable = Duration::from_millis(took_ms) <= PING_TIMEOUT && !peers.is_worker(node);
     is_usable.then_some((Reading { machine_ms: wall_ms, cell_ms }, sent_ms + took_ms / 2))

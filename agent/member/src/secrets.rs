@@ -20,7 +20,10 @@ use model::{
 use placement::view::NodeStatus;
 use ring::hmac;
 use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject as _};
-use wire::{AuthorityKey, peer_request::PeerResponse};
+use wire::{
+    AuthorityKey,
+    peer_request::{PeerResponse, SealedSecret},
+};
 
 use crate::{
     cell::{Cell, large_secret::may_have_parts},
@@ -181,7 +184,7 @@ pub async fn answer(
     let key = SecretKey { owner: job.owner.clone(), name };
     let record = find(cell, who, &key)?;
     if record.index == have {
-        return Ok(PeerResponse::Secret { index: have, sealed: None });
+        return Ok(PeerResponse::Secret(SealedSecret { index: have, sealed: None }));
     }
     let value = match part {
         None => open(who, &record.sealed)?,
@@ -189,7 +192,7 @@ pub async fn answer(
         Some(part) => cell.large_secret.part(&part).ok_or_else(|| not_built(&key))?.to_vec(),
     };
     let sealed = encrypt(&recipient.parse::<Recipient>().map_err(failed)?, &value)?;
-    Ok(PeerResponse::Secret { index: record.index, sealed: Some(sealed) })
+    Ok(PeerResponse::Secret(SealedSecret { index: record.index, sealed: Some(sealed) }))
 }
 
 fn not_built(key: &SecretKey) -> Refusal {

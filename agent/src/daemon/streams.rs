@@ -38,9 +38,9 @@ use tokio::sync::{mpsc, watch};
 use tracing::{Instrument, info_span};
 use wire::{
     join::JoinResponse,
-    peer_request::{PeerRequest, PeerResponse, worker::WorkerRequest},
-    recovery::RecoveryRequest,
-    upgrades::UpgradeRequest,
+    peer_request::{
+        PeerRequest, PeerResponse, recovery::RecoveryRequest, upgrades::UpgradeRequest, worker::WorkerRequest,
+    },
 };
 
 use self::session_stream::SessionStream;

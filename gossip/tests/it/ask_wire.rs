@@ -16,14 +16,15 @@ use serde_json::{Value, json};
 use wire::{
     diagnosis::Orphan,
     load::{LoadQuery, MetricLoad, NodeLoad, ProxiedLoad, TaskLoad, TaskQuery},
-    observe::{
-        monitoring::{MonitoringRequest, MonitoringResponse, RuleFigures},
-        usage::EndedRuns,
-    },
+    observe::{monitoring::RuleFigures, usage::EndedRuns},
     peer_request::{
-        ForwardTarget, ForwardedRequest, NodeSnapshot, PeerRequest, PeerResponse, VolumeList, VolumeSelector,
+        ForwardTarget, ForwardedRequest, NodeSnapshot, PeerRequest, PeerResponse, RunList, SealedSecret,
+        VolumeList, VolumeSelector,
+        monitoring::{MonitoringRequest, MonitoringResponse},
+        recovery::RecoveryRequest,
+        upgrades::UpgradeRequest,
     },
-    recovery::{RecoveryRequest, ReportPart},
+    recovery::ReportPart,
 };
 
 use crate::golden::{frozen, lines};
@@ -122,9 +123,9 @@ fn questions() -> Vec<PeerRequest> {
         PeerRequest::Worker(wire::peer_request::worker::WorkerRequest::Credentials),
         PeerRequest::Worker(wire::peer_request::worker::WorkerRequest::Drain),
         PeerRequest::Worker(wire::peer_request::worker::WorkerRequest::Remove),
-        PeerRequest::Upgrade(wire::upgrades::UpgradeRequest::Switch { id: 7 }),
-        PeerRequest::Upgrade(wire::upgrades::UpgradeRequest::Binary { digest: "sha256:0f".into() }),
-        PeerRequest::Upgrade(wire::upgrades::UpgradeRequest::KnownLevel),
+        PeerRequest::Upgrade(UpgradeRequest::Switch { id: 7 }),
+        PeerRequest::Upgrade(UpgradeRequest::Binary { digest: "sha256:0f".into() }),
+        PeerRequest::Upgrade(UpgradeRequest::KnownLevel),
         PeerRequest::StoreAudit { entries: Vec::new() },
         PeerRequest::Audit { filter: Default::default(), after: [(NodeId(7), 9)].into() },
         PeerRequest::Recovery(RecoveryRequest::Standing),
@@ -197,11 +198,11 @@ fn told() -> Vec<PeerResponse> {
         PeerResponse::LedgerPart { text: "{}".into(), last: true },
         PeerResponse::Standing(Default::default()),
         PeerResponse::Snapshot(Box::new(own)),
-        PeerResponse::Runs {
+        PeerResponse::Runs(RunList {
             newest: Some("1.7.2-1.3.5-0".into()),
             runs: vec!["1.7.2-1.3.5-0".into()],
             left: Some("1.7.2-1.3.5-0".into()),
-        },
+        }),
         PeerResponse::Monitoring(MonitoringResponse::Metrics(Box::default())),
         PeerResponse::Monitoring(MonitoringResponse::Figures(vec![RuleFigures {
             job: JobKey { owner: "ann".into(), name: "web".into() },
@@ -219,7 +220,7 @@ fn told() -> Vec<PeerResponse> {
         PeerResponse::Monitoring(MonitoringResponse::Traffic(Default::default())),
         PeerResponse::Monitoring(MonitoringResponse::AccessLog(Default::default())),
         PeerResponse::LastLine { text: "no database".into() },
-        PeerResponse::Secret { index: 9, sealed: Some("YWdl".into()) },
+        PeerResponse::Secret(SealedSecret { index: 9, sealed: Some("YWdl".into()) }),
         PeerResponse::Volumes(VolumeList { names: vec!["data".into()], bytes: 4096 }),
         PeerResponse::Refused(Refusal { code: ErrorCode::Invalid, message: "no".into(), hint: None }),
         PeerResponse::Switch(wire::upgrades::Switch::Well),

@@ -1,9 +1,16 @@
 //! Requests between nodes. A `PeerRequest` stream carries one [`PeerRequest`] followed by one or more
 //! [`PeerResponse`]s. A `Request` stream carries one [`ForwardedRequest`] followed by `Reply` frames.
 
+pub mod monitoring;
+mod pairing;
+pub mod recovery;
+pub mod upgrades;
 pub mod worker;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::identity,
+};
 
 use api::{
     Request,
@@ -24,18 +31,23 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::pairing::Ask;
+use self::{
+    monitoring::{MonitoringRequest, MonitoringResponse},
+    pairing::requests,
+    recovery::RecoveryRequest,
+};
 use super::{
     diagnosis::{NodeDiagnosis, Orphan},
     join::{CertificateRequest, JoinResponse},
     observe::{
         audit::Positions,
         history::{Answer, Batch, FileId, Position, Query},
-        monitoring::{MonitoringRequest, MonitoringResponse},
         sql::{DailySum, Page, PageRequest},
         usage::EndedRuns,
     },
     readiness::{Readiness, ReadinessRequest},
-    recovery::{RecoveryRequest, Standing},
+    recovery::Standing,
 };
 use crate::{
     AuthorityKey, PublicKey,
@@ -71,157 +83,133 @@ pub enum ForwardTarget {
     Node,
 }
 
-/// A request to another node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-#[derive(strum::IntoStaticStr)]
-#[strum(serialize_all = "snake_case")]
-pub enum PeerRequest {
-    /// Fetches the ledger entries after index `after` to update a copy, waiting up to `wait_ms` for new ones.
-    /// The response is `Entries`, or the whole ledger in `LedgerPart`s if the log no longer has those
-    /// entries.
-    PullLedger {
-        after: u64,
-        wait_ms: u64,
-        /// The newest ledger level that the requesting node supports. If entries are above that level, the
-        /// whole ledger is sent instead.
-        level: u32,
-        /// The cell generation of the copy. A node in a different generation refuses the request.
-        #[serde(default, skip_serializing_if = "CellGeneration::is_first")]
-        generation: CellGeneration,
-        /// When the copy last changed, in milliseconds since the Unix epoch. This reveals whether both sides
-        /// have the same entry at index `after`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        changed_ms: Option<u64>,
-    },
-    /// Waits for changes to the service list (PROTOCOL relayed-services). The response is any number of `Services`
-    /// followed by `Done`, or else `NeedsDigests`.
-    PullServices(crate::service::ServicePull),
-    /// Asks a voter to keep the sender's standby report for as long as the stream is open
-    /// (PROTOCOL standby-reports). There is no response.
-    KeepReport(Box<crate::standby::StandbyReport>),
-    Recovery(RecoveryRequest),
-    /// Requests the node's own state, which is shown to users while no placer responds. The response is
-    /// `Snapshot`.
-    Snapshot,
-    /// The node responds immediately with `Pong`.
-    Ping,
-    /// Requests the measurements from which the leader chooses voters. The response is `Latency`.
-    Latency,
-    /// Asks the node to diagnose itself and its connections to other nodes, for `covey cell doctor`. The response
-    /// is `Diagnosis`.
-    Diagnose,
-    /// Asks whether the node could keep the cell running if others fail. The response is `Readiness`.
-    Readiness(ReadinessRequest),
-    /// Asks whether the node has applied the ledger entry `index`, and has updated the files of the running tasks of
-    /// `jobs`. The response is `Done`, or a refusal.
-    ConfirmApplied {
-        index: u64,
-        jobs: Vec<Uid>,
-    },
-    /// A join request that a member forwards after verifying the proof of the key. Only the placer handles
-    /// it, and responds with `Joined`.
-    Join(Box<CertificateRequest>),
-    /// Renews the sender's certificate. Any voter can handle this, and responds with `Renewed`.
-    Renew {
-        public_key: PublicKey,
-        /// The fingerprint of the authority that must issue the certificate. Defaults to the voter's current
-        /// authority.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        authority: Option<CellId>,
-    },
-    /// Requests a certificate from a rotation's new authority, for a login recorded in the ledger. Any voter
-    /// can handle this, and responds with `Renewed`.
-    RenewLogin {
-        principal: Principal,
-        public_key: PublicKey,
-    },
-    /// Queries the node's progress in a rotation. The response is `Authorities`.
-    Authorities,
-    /// Stores the key of the cell's authority on a node that is about to become a voter. The response is
-    /// `Done`.
-    StoreAuthority(Box<AuthorityKey>),
-    /// Lists the runs of a task that have logs on the node. If `job` is set, runs of earlier jobs with that
-    /// name are included.
-    Runs {
-        task: TaskKey,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        job: Option<JobKey>,
-    },
-    /// Requests the last line of output from the task's most recently ended run on the node. The response is
-    /// `LastLine`.
-    LastLine {
-        task: TaskKey,
-    },
-    /// Lists a task's volumes on the node, and deletes them before responding if `remove` is set. The
-    /// response is `Volumes`, or a refusal while a task is using one of them.
-    Volumes {
-        of: VolumeSelector,
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        remove: bool,
-    },
-    /// Requests the node's usage history for one job or all its jobs. The response is `History`.
-    History {
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        job: Option<JobKey>,
-    },
-    /// Requests the value of a secret that a task on the requesting node needs (PROTOCOL sealed-secrets).
-    /// Only the placer handles this, and responds with `Secret`.
-    Secret {
-        task: TaskKey,
-        name: String,
-        /// The node's age public key.
-        recipient: String,
-        /// The `index` of the value that the node already has, or 0 if it has none.
-        have: u64,
-        /// Requests the part with this digest instead. A large configuration of the proxy is sent in parts.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        part: Option<String>,
-    },
-    /// Asks the placer for the HTTP headers for the log receiver at `url`. The response is `Secret`.
-    LogHeaders {
-        url: String,
-        /// The node's age public key.
-        recipient: String,
-    },
-    /// Asks what a tenant with these ceilings uses and may use on the node. The response is `TenantUse`.
-    TenantUse {
-        owner: String,
-        ceilings: Box<Ceilings>,
-    },
-    /// Stops orphaned containers on the node's host. The response is `Orphans`.
-    EndOrphans,
-    Worker(worker::WorkerRequest),
-    Upgrade(crate::upgrades::UpgradeRequest),
-    Image(ImageRequest),
-    Backup(crate::backups::BackupRequest),
-    Mirror(crate::mirrors::MirrorRequest),
-    Monitoring(MonitoringRequest),
-    /// Stores audit log entries. The list may be empty. The response is `AuditStored`.
-    StoreAudit {
-        entries: Vec<AuditEntry>,
-    },
-    /// Requests the node's audit log entries after these positions. The response is `Audit`.
-    Audit {
-        filter: AuditFilter,
-        after: Positions,
-    },
-    /// Appends rows to the node's copy of the sender's history. The response is `HistoryStored`.
-    StoreHistory(Box<Batch>),
-    /// Adds entries to the node's daily sums. The response is `Done`.
-    StoreDailySums(Vec<DailySum>),
-    /// Requests history rows for an SQL statement. The response is `Page`.
-    ReadPage(Box<PageRequest>),
-    /// Runs a query against the histories of the node and of `others`, or against a single `copy`. The
-    /// response is `HistoryRead`.
-    ReadHistory {
-        query: Box<Query>,
-        others: Vec<NodeId>,
-        copy: Option<FileId>,
-    },
-    /// Asks the placer to record how a node can be reached. Any other full node forwards the sender's own report.
-    /// The response is `Done`.
-    PublishReach(Box<ReachReport>),
+requests! {
+    /// A request to another node.
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+    #[serde(rename_all = "snake_case")]
+    #[derive(strum::IntoStaticStr)]
+    #[strum(serialize_all = "snake_case")]
+    pub enum PeerRequest -> PeerResponse, sent as identity {
+        /// Fetches the ledger entries after index `after` to update a copy, waiting up to `wait_ms` for new ones.
+        /// The response is `Entries`, or the whole ledger in `LedgerPart`s if the log no longer has those
+        /// entries.
+        PullLedger {
+            after: u64,
+            wait_ms: u64,
+            /// The newest ledger level that the requesting node supports. If entries are above that level, the
+            /// whole ledger is sent instead.
+            level: u32,
+            /// The cell generation of the copy. A node in a different generation refuses the request.
+            #[serde(default, skip_serializing_if = "CellGeneration::is_first")]
+            generation: CellGeneration,
+            /// When the copy last changed, in milliseconds since the Unix epoch. This reveals whether both sides
+            /// have the same entry at index `after`.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            changed_ms: Option<u64>,
+        },
+        /// Waits for changes to the service list (PROTOCOL relayed-services). The response is any number of `Services`
+        /// followed by `Done`, or else `NeedsDigests`.
+        PullServices(crate::service::ServicePull),
+        /// Asks a voter to keep the sender's standby report for as long as the stream is open
+        /// (PROTOCOL standby-reports). There is no response.
+        KeepReport(Box<crate::standby::StandbyReport>),
+        Recovery(RecoveryRequest),
+        /// Requests the node's own state, which is shown to users while no placer responds.
+        Snapshot -> Snapshot(Box<NodeSnapshot>),
+        /// The node responds immediately.
+        Ping -> Pong(Pong),
+        /// Requests the measurements from which the leader chooses voters.
+        Latency -> Latency(Latency),
+        /// Asks the node to diagnose itself and its connections to other nodes, for `covey cell doctor`.
+        Diagnose -> Diagnosis(Box<NodeDiagnosis>),
+        /// Asks whether the node could keep the cell running if others fail.
+        Readiness(ReadinessRequest) -> Readiness(Readiness),
+        /// Asks whether the node has applied the ledger entry `index`, and has updated the files of the running tasks of
+        /// `jobs`. The response is `Done`, or a refusal.
+        ConfirmApplied { index: u64, jobs: Vec<Uid> } -> Done,
+        /// A join request that a member forwards after verifying the proof of the key. Only the placer handles
+        /// it.
+        Join(Box<CertificateRequest>) -> Joined(Box<JoinResponse>),
+        /// Renews the sender's certificate. Any voter can handle this.
+        Renew {
+            public_key: PublicKey,
+            /// The fingerprint of the authority that must issue the certificate. Defaults to the voter's current
+            /// authority.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            authority: Option<CellId>,
+        } -> Renewed { certificate: String },
+        /// Requests a certificate from a rotation's new authority, for a login recorded in the ledger. Any voter
+        /// can handle this.
+        RenewLogin { principal: Principal, public_key: PublicKey } -> Renewed { certificate: String },
+        /// Queries the node's progress in a rotation.
+        Authorities -> Authorities(crate::rotation::Authorities),
+        /// Stores the key of the cell's authority on a node that is about to become a voter.
+        StoreAuthority(Box<AuthorityKey>) -> Done,
+        /// Lists the runs of a task that have logs on the node. If `job` is set, runs of earlier jobs with that
+        /// name are included.
+        Runs {
+            task: TaskKey,
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            job: Option<JobKey>,
+        } -> Runs(RunList),
+        /// Requests the last line of output from the task's most recently ended run on the node.
+        LastLine { task: TaskKey } -> LastLine { text: String },
+        /// Lists a task's volumes on the node, and deletes them before responding if `remove` is set. The
+        /// response is `Volumes`, or a refusal while a task is using one of them.
+        Volumes {
+            of: VolumeSelector,
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            remove: bool,
+        } -> Volumes(VolumeList),
+        /// Requests the node's usage history for one job or all its jobs.
+        History {
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            job: Option<JobKey>,
+        } -> History { jobs: BTreeMap<String, Value> },
+        /// Requests the value of a secret that a task on the requesting node needs (PROTOCOL sealed-secrets).
+        /// Only the placer handles this.
+        Secret {
+            task: TaskKey,
+            name: String,
+            /// The node's age public key.
+            recipient: String,
+            /// The `index` of the value that the node already has, or 0 if it has none.
+            have: u64,
+            /// Requests the part with this digest instead. A large configuration of the proxy is sent in parts.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            part: Option<String>,
+        } -> Secret(SealedSecret),
+        /// Asks the placer for the HTTP headers for the log receiver at `url`.
+        LogHeaders {
+            url: String,
+            /// The node's age public key.
+            recipient: String,
+        } -> Secret(SealedSecret),
+        /// Asks what a tenant with these ceilings uses and may use on the node.
+        TenantUse { owner: String, ceilings: Box<Ceilings> } -> TenantUse(TenantUse),
+        /// Stops orphaned containers on the node's host.
+        EndOrphans -> Orphans(Vec<Orphan>),
+        Worker(worker::WorkerRequest),
+        Upgrade(upgrades::UpgradeRequest),
+        Image(ImageRequest) -> Image(ImageResponse),
+        Backup(crate::backups::BackupRequest),
+        Mirror(crate::mirrors::MirrorRequest) -> Mirror(crate::mirrors::MirrorResponse),
+        Monitoring(MonitoringRequest),
+        /// Stores audit log entries. The list may be empty.
+        StoreAudit { entries: Vec<AuditEntry> } -> AuditStored { positions: Positions },
+        /// Requests the node's audit log entries after these positions.
+        Audit { filter: AuditFilter, after: Positions } -> Audit(AuditPage),
+        /// Appends rows to the node's copy of the sender's history.
+        StoreHistory(Box<Batch>) -> HistoryStored(Position),
+        /// Adds entries to the node's daily sums.
+        StoreDailySums(Vec<DailySum>) -> Done,
+        /// Requests history rows for an SQL statement.
+        ReadPage(Box<PageRequest>) -> Page(Page),
+        /// Runs a query against the histories of the node and of `others`, or against a single `copy`.
+        ReadHistory { query: Box<Query>, others: Vec<NodeId>, copy: Option<FileId> } -> HistoryRead(Box<Answer>),
+        /// Asks the placer to record how a node can be reached. Any other full node forwards the sender's own report.
+        PublishReach(Box<ReachReport>) -> Done,
+    }
 }
 
 /// What other nodes must know before they can reach a node through the mesh (PROTOCOL published-reach).
@@ -275,16 +263,7 @@ pub enum PeerResponse {
     NeedsDigests,
     Snapshot(Box<NodeSnapshot>),
     Standing(Standing),
-    Pong {
-        /// Index of the last ledger entry that the node has applied.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        applied: Option<u64>,
-        /// The machine's own clock, in milliseconds since 1970.
-        wall_ms: u64,
-        /// The cell's time on the node, if other clocks have confirmed it (PROTOCOL cell-time).
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        cell_ms: Option<u64>,
-    },
+    Pong(Pong),
     Latency(Latency),
     Diagnosis(Box<NodeDiagnosis>),
     Readiness(Readiness),
@@ -296,16 +275,7 @@ pub enum PeerResponse {
     Authorities(crate::rotation::Authorities),
     /// The request was carried out and written to disk.
     Done,
-    /// `newest` is the name of the newest run, or none if the task has no logs there. `runs` are the names of all runs,
-    /// oldest first.
-    Runs {
-        newest: Option<String>,
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        runs: Vec<String>,
-        /// The newest run whose files the node has retained.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        left: Option<String>,
-    },
+    Runs(RunList),
     /// The last line of output. Empty if the run wrote nothing or its log was deleted.
     LastLine {
         text: String,
@@ -316,12 +286,7 @@ pub enum PeerResponse {
     History {
         jobs: BTreeMap<String, Value>,
     },
-    /// A secret's value. `index` is the ledger entry that set it. `sealed` is a base64-encoded age file, or
-    /// `None` if the node already has this value.
-    Secret {
-        index: u64,
-        sealed: Option<String>,
-    },
+    Secret(SealedSecret),
     TenantUse(TenantUse),
     /// The orphaned containers that the node stopped.
     Orphans(Vec<Orphan>),
@@ -337,17 +302,57 @@ pub enum PeerResponse {
     AuditStored {
         positions: Positions,
     },
-    /// Audit log entries. `positions` says how far the node has read.
-    Audit {
-        entries: Vec<AuditEntry>,
-        positions: Positions,
-    },
+    Audit(AuditPage),
     /// How much of the history file the node has.
     HistoryStored(Position),
     HistoryRead(Box<Answer>),
     Page(Page),
     /// The request failed or was refused.
     Refused(Refusal),
+}
+
+/// A node's clocks, and the state of its ledger.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct Pong {
+    /// Index of the last ledger entry that the node has applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied: Option<u64>,
+    /// The machine's own clock, in milliseconds since 1970.
+    pub wall_ms: u64,
+    /// The cell's time on the node, if other clocks have confirmed it (PROTOCOL cell-time).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cell_ms: Option<u64>,
+}
+
+/// `newest` is the name of the newest run, or none if the task has no logs there. `runs` are the names of all runs,
+/// oldest first.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct RunList {
+    pub newest: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub runs: Vec<String>,
+    /// The newest run whose files the node has retained.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left: Option<String>,
+}
+
+/// A secret's value. `index` is the ledger entry that set it. `sealed` is a base64-encoded age file, or
+/// `None` if the node already has this value.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct SealedSecret {
+    pub index: u64,
+    pub sealed: Option<String>,
+}
+
+/// Audit log entries. `positions` says how far the node has read.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct AuditPage {
+    pub entries: Vec<AuditEntry>,
+    pub positions: Positions,
 }
 
 /// How quickly a node could commit ledger entries.

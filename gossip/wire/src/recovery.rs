@@ -7,22 +7,6 @@ use model::ids::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A request to another node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum RecoveryRequest {
-    /// Requests the node's `Standing`.
-    Standing,
-    /// Claims a cell generation number that belongs to the receiver, so that the sender can start that
-    /// generation (PROTOCOL unique-recovery). The response is `Done`.
-    Claim { number: u64 },
-    /// Requests the whole ledger, which is sent in `LedgerPart`s.
-    Ledger,
-    /// Sent to the placer by a node that has given way to the placer's generation. The response is `Done`,
-    /// once the report is committed.
-    Report { generation: CellGeneration, part: ReportPart },
-}
-
 /// What a node reports after it has given way.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

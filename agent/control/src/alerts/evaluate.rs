@@ -27,10 +27,7 @@ use model::{
     ids::{Activation, JobKey, NodeId},
 };
 use tokio::time::{Instant, timeout};
-use wire::{
-    observe::monitoring::{MonitoringRequest, MonitoringResponse},
-    peer_request::{PeerRequest, PeerResponse},
-};
+use wire::peer_request::monitoring;
 
 use super::{Alerts, deliver::Deliveries, proxy_limits::read_rules};
 use crate::survey::{self, reports};
@@ -166,7 +163,7 @@ impl Evaluator<'_> {
         let mut has_placer = !is_concerned;
         if let Some(placer) = cell.placer().filter(|placer| is_concerned && *placer != me) {
             let alerts = self.tracker.as_ref().map(Tracker::firing).unwrap_or_default();
-            let request = PeerRequest::Monitoring(MonitoringRequest::TakeAlerts(alerts));
+            let request = monitoring::ask::TakeAlerts(alerts);
             has_placer = cell.peers.ask_within(placer, &request, TIMEOUT).await.is_ok();
         }
         if has_placer {
@@ -233,15 +230,14 @@ async fn figures(alerts: &Alerts, mut nodes: BTreeMap<NodeId, BTreeSet<JobKey>>)
     let cell = &alerts.cell;
     let mut all = Figures::default();
     let others = nodes.keys().copied().filter(|node| *node != cell.me());
-    let mut asked =
-        cell.peers.ask_each(others, &PeerRequest::Monitoring(MonitoringRequest::Figures), TIMEOUT);
+    let mut asked = cell.peers.ask_each(others, &monitoring::ask::Figures, TIMEOUT);
     if nodes.contains_key(&cell.me()) {
         all.add(alerts.scraper.figures());
     }
     while let Some((node, answer)) = asked.next().await {
         match answer {
-            Ok(PeerResponse::Monitoring(MonitoringResponse::Figures(figures))) => all.add(figures),
-            _ => all.add_silent(&cell.name(node), nodes.remove(&node).unwrap_or_default()),
+            Ok(figures) => all.add(figures),
+            Err(_) => all.add_silent(&cell.name(node), nodes.remove(&node).unwrap_or_default()),
         }
     }
     all

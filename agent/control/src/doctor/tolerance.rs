@@ -11,7 +11,7 @@ use host::sync::locked;
 use model::ids::NodeId;
 use tokio::time::timeout;
 use wire::{
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::ask,
     readiness::{Readiness, ReadinessRequest},
 };
 
@@ -80,10 +80,7 @@ async fn ask(
     if node == cell.me() {
         return Some(readiness(cell, identity, request).await);
     }
-    let request = PeerRequest::Readiness(request.clone());
-    match cell.peers.ask_within(node, &request, RESPONSE_TIMEOUT + cell.commit_allowance()).await {
-        Ok(PeerResponse::Readiness(report)) => Some(report),
-        // The result names this node as not responding, and `covey cell doctor` finds the reason.
-        Ok(_) | Err(_) => None,
-    }
+    let request = ask::Readiness(request.clone());
+    // The result names a node that does not respond, and `covey cell doctor` finds the reason.
+    cell.peers.ask_within(node, &request, RESPONSE_TIMEOUT + cell.commit_allowance()).await.ok()
 }

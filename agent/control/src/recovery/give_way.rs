@@ -24,7 +24,7 @@ use tokio::{
     task::spawn_blocking,
     time::{sleep, sleep_until},
 };
-use wire::recovery::{RecoveryRequest, ReportPart};
+use wire::{peer_request::recovery::RecoveryRequest, recovery::ReportPart};
 
 use super::{Recovery, failed, strangers, survey};
 use crate::errors::no_quorum;

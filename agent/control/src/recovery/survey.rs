@@ -15,8 +15,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 use wire::{
-    peer_request::{PeerRequest, PeerResponse},
-    recovery::{RecoveryRequest, Standing},
+    peer_request::{PeerRequest, PeerResponse, ask, recovery::RecoveryRequest},
+    recovery::Standing,
 };
 
 use super::{Claim, Recovery, reports};
@@ -67,7 +67,7 @@ async fn standing_of(cell: Cell, node: NodeId) -> Result<Option<(NodeId, Standin
     if standing.is_none()
         && !cell.peers.is_worker(node)
         && cell.peers.is_alive(node)
-        && cell.peers.ask_within(node, &PeerRequest::Ping, DEAD_NODE_TIMEOUT).await.is_ok()
+        && cell.peers.ask_within(node, &ask::Ping, DEAD_NODE_TIMEOUT).await.is_ok()
     {
         let message =
             format_args!("{} responds, but does not report the state of its ledger", cell.name(node));

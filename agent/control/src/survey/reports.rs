@@ -10,7 +10,7 @@ use model::{error::Refusal, ids::NodeId};
 use raft::known_level;
 use serde_json::Value;
 use tokio::time::timeout;
-use wire::peer_request::{NodeSnapshot, PeerRequest, PeerResponse};
+use wire::peer_request::{NodeSnapshot, PeerRequest, PeerResponse, ask};
 
 use super::Surveyor;
 use crate::errors::invalid;
@@ -49,13 +49,12 @@ pub async fn own_report(surveyor: &Surveyor) -> Result<NodeSnapshot, Refusal> {
 
 /// Collects the snapshots of all nodes that respond in time. This node's own snapshot comes first.
 pub async fn collect_reports(surveyor: &Surveyor, within: Duration) -> Result<Vec<NodeSnapshot>, Refusal> {
-    let (mut asked, _) = surveyor.cell.ask_members(&PeerRequest::Snapshot, within);
+    let (mut asked, _) = surveyor.cell.ask_members(&ask::Snapshot, within);
     let mut parts = vec![own_report(surveyor).await?];
     while let Some((_, answer)) = asked.next().await {
         match answer {
-            Ok(PeerResponse::Snapshot(part)) => parts.push(*part),
+            Ok(part) => parts.push(*part),
             // A node without a snapshot is listed as missing.
-            Ok(_) => {}
             Err(error) => tracing::debug!("cannot get a node's snapshot: {error}"),
         }
     }

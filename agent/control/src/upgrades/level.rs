@@ -16,10 +16,7 @@ use host::clock;
 use raft::known_level;
 use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::Instant};
-use wire::{
-    peer_request::{PeerRequest, PeerResponse},
-    upgrades::{KnownLevel, UpgradeRequest},
-};
+use wire::upgrades::KnownLevel;
 
 /// The placer's polling interval, per node in the cell. Polling starts once the placer itself has supported
 /// the new level for a day.
@@ -110,10 +107,8 @@ impl Survey {
             return false;
         }
         self.next = Instant::now() + SURVEY_INTERVAL_PER_NODE * others.len() as u32;
-        let request = PeerRequest::Upgrade(UpgradeRequest::KnownLevel);
+        let request = wire::peer_request::upgrades::ask::KnownLevel;
         let answers = join_all(others.iter().map(|node| cell.peers.ask(*node, &request))).await;
-        answers
-            .iter()
-            .all(|answer| matches!(answer, Ok(PeerResponse::KnownLevel(it)) if is_settled(*it, level)))
+        answers.iter().all(|answer| matches!(answer, Ok(it) if is_settled(*it, level)))
     }
 }

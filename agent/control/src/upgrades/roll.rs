@@ -14,10 +14,7 @@ use host::clock;
 use ledger::{Answer, Command, Upgrade, UpgradeStep};
 use model::ids::NodeId;
 use tokio::time::sleep;
-use wire::{
-    peer_request::{PeerRequest, PeerResponse},
-    upgrades::{Switch, UpgradeRequest},
-};
+use wire::upgrades::Switch;
 
 use super::switch::Upgrades;
 
@@ -71,15 +68,12 @@ pub async fn members(cell: &Cell, placer: &PlacerHandle) -> Option<Vec<Node>> {
 }
 
 async fn ask(upgrades: &Arc<Upgrades>, cell: &Cell, upgrade: &Upgrade) -> BTreeMap<NodeId, Switch> {
-    let request = &PeerRequest::Upgrade(UpgradeRequest::Switch { id: upgrade.id });
+    let request = &wire::peer_request::upgrades::ask::Switch { id: upgrade.id };
     let ask = |node: NodeId| async move {
         if node == cell.me() {
             return Some((node, upgrades.switch(upgrade.id)));
         }
-        match cell.peers.ask_within(node, request, ANSWER_TIMEOUT).await {
-            Ok(PeerResponse::Switch(answer)) => Some((node, answer)),
-            _ => None,
-        }
+        Some((node, cell.peers.ask_within(node, request, ANSWER_TIMEOUT).await.ok()?))
     };
     join_all(upgrade.turn.nodes.iter().copied().map(ask)).await.into_iter().flatten().collect()
 }

@@ -14,10 +14,7 @@ use tokio::{
     io::{BufReader, copy_buf},
     time::timeout,
 };
-use wire::{
-    peer_request::{PeerRequest, PeerResponse},
-    upgrades::UpgradeRequest,
-};
+use wire::peer_request::{PeerRequest, PeerResponse, upgrades::UpgradeRequest};
 
 use super::files::Binaries;
 

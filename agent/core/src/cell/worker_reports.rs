@@ -21,8 +21,7 @@ use model::{
 use placement::feasible::max_tasks_per_node;
 use wire::{
     diagnosis::NodeDiagnosis,
-    observe::monitoring::MonitoringResponse,
-    peer_request::{NodeSnapshot, PeerResponse},
+    peer_request::{NodeSnapshot, PeerResponse, Pong, RunList, monitoring::MonitoringResponse},
 };
 
 use crate::event::RunId;
@@ -199,8 +198,10 @@ impl Belief {
         match answer {
             PeerResponse::Snapshot(snapshot) => self.snapshot(snapshot, wall_ms),
             PeerResponse::Diagnosis(diagnosis) => self.diagnosis(diagnosis),
-            PeerResponse::Pong { applied, .. } => *applied = applied.map(|index| index.min(self.applied)),
-            PeerResponse::Runs { newest, runs, left } => {
+            PeerResponse::Pong(Pong { applied, .. }) => {
+                *applied = applied.map(|index| index.min(self.applied))
+            }
+            PeerResponse::Runs(RunList { newest, runs, left }) => {
                 runs.retain(has_run);
                 *newest = newest.take().filter(has_run);
                 *left = left.take().filter(has_run);

@@ -27,7 +27,7 @@ use wire::{
     images::{ImageRequest, ImageResponse},
     join::{CertificateRequest, JoinCredentials, JoinResponse},
     observe::history::{Batch, Position},
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::{PeerRequest, PeerResponse, Pong, ask},
 };
 
 use super::{
@@ -114,18 +114,16 @@ impl Member {
 
     /// The index of the last entry that a voter has applied.
     pub(super) async fn ledger_index(&self, voter: NodeId) -> u64 {
-        match self.peers.ask(voter, &PeerRequest::Ping).await {
-            Ok(PeerResponse::Pong { applied: Some(index), .. }) => index,
-            other => panic!("unexpected response to a ping: {other:?}"),
-        }
+        let pong = self.peers.ask(voter, &ask::Ping).await.expect("the voter responds to a ping");
+        pong.applied.expect("a voter has a ledger")
     }
 
     /// Sends a join request to the placer. Retries, because the placer can change on a busy machine.
     async fn forward_join(&self, request: CertificateRequest) -> JoinResponse {
-        let request = PeerRequest::Join(Box::new(request));
+        let request = ask::Join(Box::new(request));
         for _ in 0..super::TIMEOUT.as_secs() {
             for voter in self.peers.members().keys() {
-                if let Ok(PeerResponse::Joined(response)) = self.peers.ask(*voter, &request).await
+                if let Ok(response) = self.peers.ask(*voter, &request).await
                     && !matches!(&*response, JoinResponse::Refused(why) if why.code == ErrorCode::NoQuorum)
                 {
                     return *response;
@@ -165,7 +163,7 @@ async fn respond(kind: StreamKind, mut stream: Stream) -> Option<()> {
 fn response_to(request: PeerRequest) -> PeerResponse {
     match request {
         PeerRequest::Ping => {
-            PeerResponse::Pong { applied: None, wall_ms: host::clock::now().wall_ms, cell_ms: None }
+            PeerResponse::Pong(Pong { applied: None, wall_ms: host::clock::now().wall_ms, cell_ms: None })
         }
         PeerRequest::StoreHistory(batch) => PeerResponse::HistoryStored(end_of(&batch)),
         PeerRequest::Image(ImageRequest::Names { .. }) => {

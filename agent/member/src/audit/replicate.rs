@@ -13,7 +13,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::peer_request::ask;
 
 use super::{Audit, RETENTION_MINUTES};
 use crate::cell::Cell;
@@ -87,9 +87,9 @@ async fn copy(audit: Audit, cell: Cell, to: NodeId) -> Option<NodeId> {
     let since_ms = clock::now().wall_ms.saturating_sub(clock::calendar_age_ms(RETENTION_MINUTES * 60_000));
     let mut entries = Vec::new();
     while audit.0.path.exists() {
-        let answer = cell.peers.ask(to, &PeerRequest::StoreAudit { entries }).await;
+        let answer = cell.peers.ask(to, &ask::StoreAudit { entries }).await;
         let answer = answer.inspect_err(|error| tracing::debug!("the audit log was not copied: {error}"));
-        let Ok(PeerResponse::AuditStored { positions }) = answer else { return None };
+        let Ok(positions) = answer else { return None };
         entries = audit.with_file(move |file| file.following(&positions, since_ms, MAX_BATCH)).await.ok()?;
         if entries.is_empty() {
             break;

@@ -29,7 +29,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use wire::peer_request::{
-    PeerRequest, PeerResponse,
+    Ask, PeerRequest, PeerResponse, ask,
     worker::{Passage, Roles},
 };
 
@@ -56,6 +56,8 @@ pub enum AskError {
     Frame { node: NodeId, source: FrameError },
     #[error("node {0} sent an incomplete response")]
     Closed(NodeId),
+    #[error("node {0} sent an unexpected response")]
+    Unexpected(NodeId),
     #[error("node {node} has not answered within {} s", after.as_secs_f32())]
     Silent { node: NodeId, after: Duration },
     #[error("node {node} refuses: {refusal}")]
@@ -70,6 +72,7 @@ impl AskError {
             AskError::Connect(error) => error.without_name().to_string(),
             AskError::Frame { source, .. } => format!("its response was interrupted: {source}"),
             AskError::Closed(_) => "it sent an incomplete response".into(),
+            AskError::Unexpected(_) => "it sent an unexpected response".into(),
             AskError::Silent { after, .. } => format!("it has not answered within {} s", after.as_secs_f32()),
             AskError::Refused { refusal, .. } => format!("it refuses: {refusal}"),
         }
@@ -295,18 +298,18 @@ impl Peers {
     }
 
     /// Sends a request that gets a single, immediate response.
-    pub async fn ask(&self, node: NodeId, question: &PeerRequest) -> Result<PeerResponse, AskError> {
+    pub async fn ask<A: Ask>(&self, node: NodeId, question: &A) -> Result<A::Response, AskError> {
         self.ask_within(node, question, REQUEST_TIMEOUT).await
     }
 
     /// Sends a request that gets a single response. The timeout is `after` plus the node's allowance.
-    pub async fn ask_within(
+    pub async fn ask_within<A: Ask>(
         &self,
         node: NodeId,
-        question: &PeerRequest,
+        question: &A,
         after: Duration,
-    ) -> Result<PeerResponse, AskError> {
-        let asked = async { self.begin(node, question).await?.next().await };
+    ) -> Result<A::Response, AskError> {
+        let asked = async { self.begin(node, &question.request()).await?.next().await };
         let mut answer = tokio::select! {
             biased;
             answer = asked => answer?,
@@ -315,16 +318,16 @@ impl Peers {
         if let Some(view) = self.ledger.get().filter(|_| self.is_worker(node)) {
             Belief::new(&view.ledger(), node).answer(&mut answer, host::clock::now().wall_ms);
         }
-        Ok(answer)
+        A::response(answer).ok_or(AskError::Unexpected(node))
     }
 
     /// Sends the same request to all these nodes concurrently, with timeouts as in [`Peers::ask_within`].
-    pub fn ask_each(
+    pub fn ask_each<A: Ask>(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
-        question: &PeerRequest,
+        question: &A,
         after: Duration,
-    ) -> Asked {
+    ) -> Asked<A::Response> {
         let ask = |node| {
             let peers = self.clone();
             let question = question.clone();
@@ -337,7 +340,7 @@ impl Peers {
     /// slow request to a dead node.
     pub async fn fails_ping(&self, node: NodeId, delay: Duration, within: Duration) {
         sleep(delay).await;
-        if self.ask_within(node, &PeerRequest::Ping, within).await.is_ok() {
+        if self.ask_within(node, &ask::Ping, within).await.is_ok() {
             std::future::pending().await
         }
     }
@@ -353,11 +356,11 @@ impl Peers {
 }
 
 /// Concurrent requests to several nodes. Dropping this cancels the pending ones.
-pub struct Asked(JoinSet<(NodeId, Result<PeerResponse, AskError>)>);
+pub struct Asked<Response>(JoinSet<(NodeId, Result<Response, AskError>)>);
 
-impl Asked {
+impl<Response: 'static> Asked<Response> {
     /// Returns the next response to arrive, or `None` after the last one.
-    pub async fn next(&mut self) -> Option<(NodeId, Result<PeerResponse, AskError>)> {
+    pub async fn next(&mut self) -> Option<(NodeId, Result<Response, AskError>)> {
         loop {
             match self.0.join_next().await? {
                 Ok(answer) => return Some(answer),

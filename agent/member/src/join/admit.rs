@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use wire::{
     PublicKey,
     join::{CertificateRequest, JoinCredentials, JoinResponse, NewNode, NewPrincipal},
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::ask,
 };
 
 use crate::{
@@ -49,11 +49,11 @@ pub async fn decide(cell: &Cell, held: &IdentityHandle, wanted: CertificateReque
         others.extend(cell.ledger.voters().into_iter().filter(|node| cell.peers.is_alive(*node)));
     }
     let mut why = "it has no leader".to_string();
-    let question = PeerRequest::Join(Box::new(wanted));
+    let question = ask::Join(Box::new(wanted));
     for node in others {
         match cell.peers.ask(node, &question).await {
-            Ok(PeerResponse::Joined(joined)) => return *joined,
-            Ok(_) => why = format!("unexpected response from node {}", cell.name(node)),
+            Ok(joined) => return *joined,
+
             Err(AskError::Refused { refusal, .. }) => return JoinResponse::Refused(refusal),
             Err(error) => why = format!("{}: {}", cell.name(node), error.without_node_name()),
         }

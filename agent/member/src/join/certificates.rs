@@ -17,7 +17,7 @@ use model::{
     error::Refusal,
     ids::{CellId, NodeId},
 };
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::peer_request::ask;
 
 use crate::{
     cell::{Cell, peers::AskError},
@@ -54,8 +54,6 @@ pub enum CertificateError {
     Refused(Refusal),
     #[error("no other node is reachable")]
     Alone,
-    #[error("unexpected response from node {0}")]
-    Confused(NodeId),
     #[error(
         "the clock of this machine is probably wrong: it says {now}, and the certificate is valid from {from} on. Set the clock \
          (timedatectl set-ntp true, or chrony); the agent then continues by itself"
@@ -175,8 +173,7 @@ pub async fn issued_by(
 
 /// Requests a new certificate from other nodes.
 pub async fn from_others(cell: &Cell, key: &Key, authority: &CellId) -> Result<String, CertificateError> {
-    let question =
-        PeerRequest::Renew { public_key: key.public().clone(), authority: Some(authority.clone()) };
+    let question = ask::Renew { public_key: key.public().clone(), authority: Some(authority.clone()) };
     let voters = cell.ledger.voters();
     let mut alive = cell.full_nodes_alive();
     alive.remove(&cell.me());
@@ -190,8 +187,8 @@ pub async fn from_others(cell: &Cell, key: &Key, authority: &CellId) -> Result<S
             continue;
         }
         match cell.peers.ask(node, &question).await {
-            Ok(PeerResponse::Renewed { certificate }) => return Ok(certificate),
-            Ok(_) => failed = CertificateError::Confused(node),
+            Ok(certificate) => return Ok(certificate),
+
             // An outdated copy of the ledger may not contain this node yet, so other nodes are asked too.
             Err(AskError::Refused { refusal, .. }) => failed = CertificateError::Refused(refusal),
             Err(error) => failed = error.into(),
@@ -228,9 +225,7 @@ pub async fn hand_authority(
     };
     for authority in &wanted {
         let key = held.key_of(authority)?.ok_or(CertificateError::NotHeld)?;
-        if cell.peers.ask(node, &PeerRequest::StoreAuthority(Box::new(key))).await? != PeerResponse::Done {
-            return Err(CertificateError::Confused(node));
-        }
+        cell.peers.ask(node, &ask::StoreAuthority(Box::new(key))).await?;
     }
     Ok(())
 }

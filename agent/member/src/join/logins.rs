@@ -9,10 +9,7 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::Principal,
 };
-use wire::{
-    PublicKey,
-    peer_request::{PeerRequest, PeerResponse},
-};
+use wire::{PublicKey, peer_request::ask};
 
 use crate::{cell::Cell, identity::IdentityHandle};
 
@@ -34,13 +31,11 @@ pub async fn renew(
     if let Ok(certificate) = issue(&ledger, who, &principal, &public_key) {
         return Some(renewed(certificate));
     }
-    let request = PeerRequest::RenewLogin { principal, public_key };
+    let request = ask::RenewLogin { principal, public_key };
     for node in
         cell.placer().into_iter().chain(cell.ledger.voters()).filter(|node| cell.peers.is_alive(*node))
     {
-        if let Ok(PeerResponse::Renewed { certificate }) =
-            cell.peers.ask_within(node, &request, ANSWER_TIMEOUT).await
-        {
+        if let Ok(certificate) = cell.peers.ask_within(node, &request, ANSWER_TIMEOUT).await {
             return Some(renewed(certificate));
         }
     }

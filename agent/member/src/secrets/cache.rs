@@ -15,7 +15,7 @@ use model::{
     ids::TaskKey,
 };
 use tokio::time::{sleep, timeout};
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::peer_request::{SealedSecret, ask};
 
 use super::{decrypt, failed, find, is_value_lost, not_built, open};
 use crate::{
@@ -140,9 +140,9 @@ impl SecretCache {
         }
         let recipient = self.key.to_public().to_string();
         let part = Some(digest.to_owned());
-        let question = PeerRequest::Secret { task, name: key.name.clone(), recipient, have: 0, part };
+        let question = ask::Secret { task, name: key.name.clone(), recipient, have: 0, part };
         let bytes = match peers.ask(placer, &question).await {
-            Ok(PeerResponse::Secret { sealed: Some(text), .. }) => decrypt(&self.key, &text)?,
+            Ok(SealedSecret { sealed: Some(text), .. }) => decrypt(&self.key, &text)?,
             Err(AskError::Refused { refusal, .. }) => return Err(refusal),
             _ => return Err(unanswered(key)),
         };
@@ -225,7 +225,7 @@ impl SecretCache {
             locked(&self.values).get(key).filter(usable).map(|cached| (cached.index, cached.value.clone()));
         let (have, old) = had.unwrap_or_default();
         let recipient = self.key.to_public().to_string();
-        let question = PeerRequest::Secret { task, name: key.name.clone(), recipient, have, part: None };
+        let question = ask::Secret { task, name: key.name.clone(), recipient, have, part: None };
         let asked = async {
             let mut pause = FIRST_RETRY_INTERVAL;
             loop {
@@ -233,8 +233,8 @@ impl SecretCache {
                 let placer =
                     self.cell.placer().filter(|node| *node != peers.me() && peers.is_alive(*node))?;
                 match peers.ask(placer, &question).await {
-                    Ok(PeerResponse::Secret { index, sealed }) => return Some(Ok((index, sealed))),
-                    Ok(_) => return Some(Err(failed("unexpected response from the placer"))),
+                    Ok(SealedSecret { index, sealed }) => return Some(Ok((index, sealed))),
+
                     Err(AskError::Refused { refusal, .. }) if refusal.code != ErrorCode::UnknownTask => {
                         return Some(Err(refusal));
                     }

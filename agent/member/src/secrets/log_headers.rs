@@ -2,7 +2,7 @@
 
 use age::x25519::{Identity, Recipient};
 use model::error::{ErrorCode, Refusal};
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::peer_request::{PeerResponse, SealedSecret, ask};
 
 use super::{decrypt, encrypt, failed, find, open};
 use crate::{cell::Cell, identity::IdentityHandle};
@@ -14,11 +14,9 @@ pub async fn fetch(cell: &Cell, who: &IdentityHandle, url: &str) -> Result<Vec<u
         return local.map(|(_, value)| value);
     };
     let key = Identity::generate();
-    let request = PeerRequest::LogHeaders { url: url.to_owned(), recipient: key.to_public().to_string() };
-    match cell.peers.ask(placer, &request).await.map_err(failed)? {
-        PeerResponse::Secret { sealed: Some(text), .. } => decrypt(&key, &text),
-        _ => Err(failed("unexpected response from the placer")),
-    }
+    let request = ask::LogHeaders { url: url.to_owned(), recipient: key.to_public().to_string() };
+    let secret = cell.peers.ask(placer, &request).await.map_err(failed)?;
+    decrypt(&key, &secret.sealed.ok_or_else(|| failed("the placer sent no headers"))?)
 }
 
 /// Handles `PeerRequest::LogHeaders`.
@@ -30,7 +28,7 @@ pub fn answer(
 ) -> Result<PeerResponse, Refusal> {
     let (index, value) = open_local(cell, who, url)?;
     let sealed = encrypt(&recipient.parse::<Recipient>().map_err(failed)?, &value)?;
-    Ok(PeerResponse::Secret { index, sealed: Some(sealed) })
+    Ok(PeerResponse::Secret(SealedSecret { index, sealed: Some(sealed) }))
 }
 
 /// Returns the secret's ledger index and value. The URL is compared, so that a node whose ledger is behind does

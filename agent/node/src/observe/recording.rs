@@ -22,7 +22,7 @@ use model::{
 use tokio::time::{Instant, sleep, timeout};
 use wire::{
     observe::history::{Batch, Position},
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::{PeerResponse, ask},
 };
 
 use self::node_description::Describer;
@@ -148,9 +148,9 @@ async fn round(history: &History, cell: &Cell, known: &mut BTreeMap<NodeId, Keep
 async fn copy(history: &History, cell: &Cell, to: NodeId, keeper: &mut Keeper) -> bool {
     while let Some(batch) = history.next_batch(keeper.positions.clone()).await {
         let file = batch.file;
-        let answer = cell.peers.ask(to, &PeerRequest::StoreHistory(Box::new(batch))).await;
+        let answer = cell.peers.ask(to, &ask::StoreHistory(Box::new(batch))).await;
         let answer = answer.inspect_err(|error| tracing::debug!("the history was not copied: {error}"));
-        let Ok(PeerResponse::HistoryStored(position)) = answer else { return false };
+        let Ok(position) = answer else { return false };
         if keeper.positions.insert(file, position) == Some(position) {
             return false;
         }

@@ -14,10 +14,7 @@ use api::{
 use host::clock;
 use model::ids::NodeId;
 use tokio::{task::JoinSet, time::sleep};
-use wire::{
-    observe::audit::Positions,
-    peer_request::{PeerRequest, PeerResponse},
-};
+use wire::{observe::audit::Positions, peer_request::ask};
 
 use crate::request::{connection::Answered, sink::Sink};
 
@@ -70,10 +67,8 @@ async fn gather(
             if node == peers.me() {
                 return Some((node, audit.read(filter, after).await.ok()?));
             }
-            match peers.ask(node, &PeerRequest::Audit { filter, after }).await {
-                Ok(PeerResponse::Audit { entries, positions }) => Some((node, (entries, positions))),
-                _ => None,
-            }
+            let page = peers.ask(node, &ask::Audit { filter, after }).await.ok()?;
+            Some((node, (page.entries, page.positions)))
         });
     }
     let mut all = Vec::new();

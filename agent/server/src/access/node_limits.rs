@@ -15,7 +15,7 @@ use model::{
     error::Refusal,
 };
 use tokio::task::spawn_blocking;
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::peer_request::ask;
 
 use super::quota::check_owner;
 use crate::request::{
@@ -33,12 +33,12 @@ impl DirectHandler for calls::ListLimits {
         check_owner(&cx.ledger(), &owner)?;
         let is_tenant = cx.ledger().ceilings_of(&owner).is_some();
         let ceilings = cx.ledger().ceilings.get(&owner).copied().unwrap_or_default();
-        let request = PeerRequest::TenantUse { owner: owner.clone(), ceilings: Box::new(ceilings) };
+        let request = ask::TenantUse { owner: owner.clone(), ceilings: Box::new(ceilings) };
         let own = measure(containers, owner, ceilings).await?;
         let mut nodes = BTreeMap::from([(cx.cell.name(cx.cell.me()), own)]);
         let (mut asked, mut missing) = cx.cell.ask_members(&request, RESPONSE_TIMEOUT);
         while let Some((node, response)) = asked.next().await {
-            if let Ok(PeerResponse::TenantUse(found)) = response {
+            if let Ok(found) = response {
                 nodes.insert(cx.cell.name(node), found);
             } else {
                 missing.push(cx.cell.name(node));

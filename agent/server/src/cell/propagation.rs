@@ -13,7 +13,7 @@ use model::{
     ids::{JobKey, NodeId, Uid},
 };
 use tokio::time::timeout;
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::peer_request::ask;
 
 use crate::request::{
     context::Context,
@@ -78,11 +78,8 @@ async fn newest_index(cell: &Cell) -> Option<u64> {
     if placer == cell.me() {
         return Some(cell.state().applied);
     }
-    match cell.peers.ask_within(placer, &PeerRequest::Ping, RESPONSE_TIMEOUT).await {
-        Ok(PeerResponse::Pong { applied, .. }) => applied,
-        // The client reports that no placer responds, and asks again.
-        Ok(_) | Err(_) => None,
-    }
+    // Without a response, the client reports that no placer responds, and asks again.
+    cell.peers.ask_within(placer, &ask::Ping, RESPONSE_TIMEOUT).await.ok()?.applied
 }
 
 async fn survey(containers: &Containers, index: u64, secret: Option<SecretKey>) -> Propagation {
@@ -98,10 +95,10 @@ async fn survey(containers: &Containers, index: u64, secret: Option<SecretKey>) 
     if ledger.applied < index || lacks_proxy || confirm(containers, index, &jobs).await.is_err() {
         return Propagation { index: Some(index), pending: vec![name(cell.me())], ..Propagation::default() };
     }
-    let (mut asked, down) = cell.ask_members(&PeerRequest::ConfirmApplied { index, jobs }, RESPONSE_TIMEOUT);
+    let (mut asked, down) = cell.ask_members(&ask::ConfirmApplied { index, jobs }, RESPONSE_TIMEOUT);
     let mut pending = Vec::new();
     while let Some((node, response)) = asked.next().await {
-        if !matches!(response, Ok(PeerResponse::Done)) {
+        if response.is_err() {
             pending.push(name(node));
         }
     }

@@ -14,7 +14,7 @@ use agent_member::{cell::Cell, journal::of_cell};
 use api::{documents::cell::recovery::Resolved, recovery::Resolution};
 use ledger::{Command, Ledger, RecoveryStep};
 use model::{error::Refusal, ids::NodeId};
-use wire::peer_request::PeerRequest;
+use wire::peer_request::ask;
 
 use crate::request::{connection::Decided, context::Context};
 
@@ -80,7 +80,7 @@ pub(crate) async fn resolve(
 /// considers alive are pinged.
 async fn check_off(cell: &Cell, nodes: &BTreeSet<NodeId>) -> Result<(), Refusal> {
     for node in nodes.iter().copied().filter(|node| cell.peers.is_alive(*node)) {
-        if node == cell.me() || cell.peers.ask_within(node, &PeerRequest::Ping, PING_TIMEOUT).await.is_ok() {
+        if node == cell.me() || cell.peers.ask_within(node, &ask::Ping, PING_TIMEOUT).await.is_ok() {
             return Err(recovery::not_off(&cell.name(node)));
         }
     }

@@ -16,7 +16,7 @@ use gossip::{
 use host::clock;
 use model::{error::Refusal, ids::NodeId};
 use tracing::{Instrument, info_span};
-use wire::peer_request::{ForwardedRequest, PeerRequest, PeerResponse};
+use wire::peer_request::{AuditPage, ForwardedRequest, PeerRequest, PeerResponse, Pong};
 
 use super::route::Dispatch;
 use crate::{
@@ -97,7 +97,7 @@ pub async fn answer_peer_request(request: &PeerRequest, server: &Server) -> Opti
         }
         PeerRequest::Audit { filter, after } => {
             let read = server.audit.read(filter.clone(), after.clone()).await;
-            read.map(|(entries, positions)| PeerResponse::Audit { entries, positions })
+            read.map(|(entries, positions)| PeerResponse::Audit(AuditPage { entries, positions }))
         }
         PeerRequest::ReadPage(request) => {
             let page = server.common.journal.history().page((**request).clone()).await;
@@ -109,11 +109,11 @@ pub async fn answer_peer_request(request: &PeerRequest, server: &Server) -> Opti
         PeerRequest::Monitoring(request) => {
             alerts::answer(&server.control.alerts, request.clone()).await.map(PeerResponse::Monitoring)
         }
-        PeerRequest::Ping => Ok(PeerResponse::Pong {
+        PeerRequest::Ping => Ok(PeerResponse::Pong(Pong {
             wall_ms: clock::machine_now().wall_ms,
             cell_ms: clock::confirmed_ms(),
             applied: Some(server.common.cell.state().applied),
-        }),
+        })),
         PeerRequest::ConfirmApplied { index, jobs } => {
             propagation::confirm(&server.containers, *index, jobs).await.map(|()| PeerResponse::Done)
         }

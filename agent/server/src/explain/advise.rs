@@ -23,7 +23,7 @@ use model::{
     sizing::RequestRange,
 };
 use serde_json::{Value, json};
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::peer_request::{PeerResponse, ask};
 
 use crate::request::connection::PeerAnswer;
 
@@ -51,17 +51,16 @@ pub(crate) async fn advise(
     let ledger = cell.state();
     let placer = cell.placer();
     let mut stale = placer != Some(cell.me());
-    let (mut asked, missing) =
-        cell.ask_members(&PeerRequest::History { job: only.clone() }, SNAPSHOT_TIMEOUT);
+    let (mut asked, missing) = cell.ask_members(&ask::History { job: only.clone() }, SNAPSHOT_TIMEOUT);
     let mut missing = BTreeSet::from_iter(missing);
     let mut jobs = local_profiles(node, only.clone()).await?;
     while let Some((node, answer)) = asked.next().await {
         match answer {
-            Ok(PeerResponse::History { jobs: more }) => {
+            Ok(more) => {
                 stale &= placer != Some(node);
                 merge(&mut jobs, more);
             }
-            _ => drop(missing.insert(cell.name(node))),
+            Err(_) => drop(missing.insert(cell.name(node))),
         }
     }
     let now = clock::now();

@@ -20,7 +20,7 @@ use model::{
 };
 use wire::{
     diagnosis::{FailedPort, NodeDiagnosis, RefusedConnection},
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::ask,
     service::Service,
 };
 
@@ -184,11 +184,11 @@ async fn examine_nodes(examiner: &Examiner, service: Option<&Service>) -> Vec<No
         nodes.retain(|node| own.contains(node));
     }
     let others = nodes.into_iter().filter(|node| *node != me).take(MAX_EXAMINED);
-    let mut asked = cell.peers.ask_each(others, &PeerRequest::Diagnose, REQUEST_TIMEOUT);
+    let mut asked = cell.peers.ask_each(others, &ask::Diagnose, REQUEST_TIMEOUT);
     let mut examined = vec![examine(examiner).await];
     while let Some((_, answer)) = asked.next().await {
         // Unresponsive nodes are reported by `covey cell doctor`.
-        if let Ok(PeerResponse::Diagnosis(node)) = answer {
+        if let Ok(node) = answer {
             examined.push(*node);
         }
     }

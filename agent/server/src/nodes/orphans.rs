@@ -7,10 +7,7 @@ use agent_member::cell::peers::AskError;
 use agent_node::machine::orphans;
 use api::documents::node::Pruned;
 use model::error::{ErrorCode, Refusal};
-use wire::{
-    diagnosis::Orphan,
-    peer_request::{PeerRequest, PeerResponse},
-};
+use wire::{diagnosis::Orphan, peer_request::ask};
 
 use super::Nodes;
 
@@ -25,9 +22,9 @@ pub(crate) async fn prune(nodes: &Nodes, node: Option<&str>) -> Result<Pruned, R
     let items = if id == cell.me() {
         prune_local(nodes).await?
     } else {
-        match cell.peers.ask_within(id, &PeerRequest::EndOrphans, PRUNE_TIMEOUT).await {
-            Ok(PeerResponse::Orphans(ended)) => ended,
-            Ok(_) => return Err(unreachable(&cell.name(id), "it sent an unexpected response")),
+        match cell.peers.ask_within(id, &ask::EndOrphans, PRUNE_TIMEOUT).await {
+            Ok(ended) => ended,
+
             Err(AskError::Refused { refusal, .. }) => return Err(refusal),
             Err(error) => return Err(unreachable(&cell.name(id), &error.without_node_name())),
         }

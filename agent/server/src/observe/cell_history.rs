@@ -37,7 +37,7 @@ use tokio::{
 };
 use wire::{
     observe::history::{Answer, FileId, KeptCopy, Query},
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::ask,
 };
 
 use crate::request::context::Context;
@@ -253,13 +253,10 @@ async fn ask(
     copy: Option<FileId>,
 ) -> Option<Answer> {
     let levels = others.len().checked_ilog(FAN_OUT).map_or(1, |below| below + 2);
-    let request = PeerRequest::ReadHistory { query: Box::new(query), others, copy };
+    let request = ask::ReadHistory { query: Box::new(query), others, copy };
     tokio::select! {
         biased;
-        answer = peers.ask_within(node, &request, READ_TIMEOUT * levels) => match answer {
-            Ok(PeerResponse::HistoryRead(answer)) => Some(*answer),
-            _ => None,
-        },
+        answer = peers.ask_within(node, &request, READ_TIMEOUT * levels) => answer.ok().map(|answer| *answer),
         () = peers.fails_ping(node, PING_AFTER, PING_TIMEOUT) => None,
     }
 }

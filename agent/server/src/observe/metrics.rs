@@ -21,11 +21,7 @@ use model::{
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use web::MetricsPage;
-use wire::{
-    observe::monitoring::{MonitoringRequest, MonitoringResponse},
-    peer_request::{PeerRequest, PeerResponse},
-    service::Service,
-};
+use wire::{peer_request::monitoring, service::Service};
 
 use crate::{
     jobs::locate::{Located, locate},
@@ -70,10 +66,10 @@ pub(crate) async fn task_metrics(
     let Some(node) = node.filter(|node| *node != cx.cell.me()) else {
         return Ok(scraper.of_task(task, select).await);
     };
-    let request = PeerRequest::Monitoring(MonitoringRequest::Metrics { task, select });
+    let request = monitoring::ask::Metrics { task, select };
     let why = match cx.cell.peers.ask(node, &request).await {
-        Ok(PeerResponse::Monitoring(MonitoringResponse::Metrics(metrics))) => return Ok(*metrics),
-        Ok(_) => "it sent an unexpected response".into(),
+        Ok(metrics) => return Ok(*metrics),
+
         Err(error) => error.without_node_name(),
     };
     let message = format!("the task is on {}, and {why}", cx.cell.name(node));

@@ -13,11 +13,8 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use host::clock;
 use model::ids::{JobKey, NodeId};
 use wire::{
-    observe::{
-        monitoring::{MonitoringRequest, MonitoringResponse},
-        traffic::{AccessPage, AccessQuery},
-    },
-    peer_request::{PeerRequest, PeerResponse},
+    observe::traffic::{AccessPage, AccessQuery},
+    peer_request::monitoring,
 };
 
 use crate::{
@@ -95,9 +92,5 @@ async fn page_of(
     if !cell.peers.is_alive(node) {
         return None;
     }
-    let request = PeerRequest::Monitoring(MonitoringRequest::AccessLog { job, query });
-    match cell.peers.ask(node, &request).await {
-        Ok(PeerResponse::Monitoring(MonitoringResponse::AccessLog(page))) => Some(page),
-        _ => None,
-    }
+    cell.peers.ask(node, &monitoring::ask::AccessLog { job, query }).await.ok()
 }

@@ -14,7 +14,7 @@ use model::{
     ids::{JobKey, NodeId, TaskKey},
 };
 use tokio::time::sleep;
-use wire::peer_request::{ForwardTarget, PeerResponse};
+use wire::peer_request::{ForwardTarget, PeerResponse, RunList};
 
 use self::{reader::Wanted, search::find};
 use super::{Tasks, attach::retained_files};
@@ -206,7 +206,7 @@ pub(crate) async fn runs(tasks: &Tasks, task: TaskKey, earlier: Option<JobKey>) 
     let runs = reader::list_runs(tasks, task, earlier.clone()).await?;
     let newest = runs.newest.map(|run| run.to_string());
     let left = retained_files::newest(tasks, task, earlier).await.map(|run| run.to_string());
-    Ok(PeerResponse::Runs { newest, runs: runs.all.iter().map(ToString::to_string).collect(), left })
+    Ok(PeerResponse::Runs(RunList { newest, runs: runs.all.iter().map(ToString::to_string).collect(), left }))
 }
 
 #[cfg(test)]

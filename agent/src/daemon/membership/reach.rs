@@ -19,7 +19,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
 };
-use wire::peer_request::{PeerRequest, PeerResponse, ReachReport};
+use wire::peer_request::{PeerResponse, ReachReport, ask};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval while this node's connections to some members wait for the next check.
@@ -155,8 +155,8 @@ async fn send(cell: &Cell, report: ReachReport, failures: usize) -> Result<(), R
 
 async fn ask(cell: &Cell, to: Option<NodeId>, report: ReachReport) -> Result<(), Refusal> {
     let to = to.ok_or_else(|| no_quorum("no placer is known".to_string()))?;
-    let response = cell.peers.ask(to, &PeerRequest::PublishReach(Box::new(report))).await;
-    response.map(drop).map_err(|error| no_quorum(error.to_string()))
+    let response = cell.peers.ask(to, &ask::PublishReach(Box::new(report))).await;
+    response.map_err(|error| no_quorum(error.to_string()))
 }
 
 /// Commits the parts of a report that are new.

@@ -15,7 +15,7 @@ use agent_member::{
 use host::sync::locked;
 use model::ids::NodeId;
 use tokio::time::{Instant, sleep, timeout};
-use wire::peer_request::{Latency, PeerRequest, PeerResponse};
+use wire::peer_request::{Latency, ask};
 
 /// If no other voter has taken over after this time, this node resumes its lead.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,10 +70,10 @@ async fn measure(cell: &Cell, speeds: &Mutex<VoterSpeeds>) {
     others.remove(&cell.me());
     let mut nodes = locked(speeds).challengers(&voters, &others, round_trip_ms);
     nodes.extend(voters.intersection(&others).copied());
-    let mut asked = cell.peers.ask_each(nodes, &PeerRequest::Latency, REQUEST_TIMEOUT);
+    let mut asked = cell.peers.ask_each(nodes, &ask::Latency, REQUEST_TIMEOUT);
     let mut samples = BTreeMap::new();
     while let Some((node, response)) = asked.next().await {
-        if let Ok(PeerResponse::Latency(latency)) = response {
+        if let Ok(latency) = response {
             samples.insert(node, Sample { round_trip_ms: round_trip_ms(node), latency });
         }
     }

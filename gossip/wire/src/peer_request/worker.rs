@@ -7,26 +7,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     backups::{BackupRequest, Step},
-    images::ImageRequest,
-    observe::monitoring::MonitoringRequest,
-    peer_request::PeerRequest,
-    recovery::{RecoveryRequest, ReportPart},
-    upgrades::UpgradeRequest,
+    images::{Credential, ImageRequest},
+    peer_request::{
+        PeerRequest, PeerResponse, monitoring::MonitoringRequest, pairing::requests,
+        recovery::RecoveryRequest, upgrades::UpgradeRequest,
+    },
+    recovery::ReportPart,
 };
 
-/// A request from a worker to a full node. It always concerns the sender.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum WorkerRequest {
-    /// Like `PullLedger`, but for the worker's part of the ledger. The response is that part in
-    /// `LedgerPart`s, or an empty `Entries`.
-    PullPart { after: u64, wait_ms: u64, generation: CellGeneration },
-    /// Requests the registry credentials for the images of the worker's tasks. The response is `Credentials`.
-    Credentials,
-    /// Asks the placer to drain the worker, which wants to leave. The response is `Done`.
-    Drain,
-    /// Asks the placer to remove the drained worker from the cell. The response is `Done`.
-    Remove,
+requests! {
+    /// A request from a worker to a full node. It always concerns the sender.
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+    #[serde(rename_all = "snake_case")]
+    pub enum WorkerRequest -> PeerResponse, sent as PeerRequest::Worker {
+        /// Like `PullLedger`, but for the worker's part of the ledger. The response is that part in
+        /// `LedgerPart`s, or an empty `Entries`.
+        PullPart { after: u64, wait_ms: u64, generation: CellGeneration },
+        /// Requests the registry credentials for the images of the worker's tasks.
+        Credentials -> Credentials(Vec<Credential>),
+        /// Asks the placer to drain the worker, which wants to leave. The response is `Done`.
+        Drain,
+        /// Asks the placer to remove the drained worker from the cell. The response is `Done`.
+        Remove,
+    }
 }
 
 /// In which direction a message may pass between a worker and a full node.

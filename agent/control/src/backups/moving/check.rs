@@ -18,7 +18,7 @@ use model::{
 };
 use wire::{
     backups::Step,
-    peer_request::{NodeSnapshot, PeerRequest, PeerResponse},
+    peer_request::{NodeSnapshot, ask},
 };
 
 use crate::{
@@ -179,9 +179,7 @@ impl Needs<'_> {
         // A task in an alloc uses the alloc's resources.
         let tasks = || self.tasks.iter().filter(|task| task.job.alloc.is_none());
         let Some(priority) = tasks().map(|task| task.job.priority).min() else { return Ok(()) };
-        let Ok(PeerResponse::Snapshot(report)) =
-            self.backups.cell.peers.ask(node.id, &PeerRequest::Snapshot).await
-        else {
+        let Ok(report) = self.backups.cell.peers.ask(node.id, &ask::Snapshot).await else {
             return Err(does_not_answer(&self.backups.cell, node.id));
         };
         let NodeSnapshot { node: info, allocations, tasks: running, .. } = *report;

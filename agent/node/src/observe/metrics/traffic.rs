@@ -15,11 +15,8 @@ use agent_member::cell::Cell;
 use host::{clock, sync::locked};
 use model::ids::{JobKey, NodeId};
 use wire::{
-    observe::{
-        monitoring::{MonitoringRequest, MonitoringResponse},
-        traffic::{AccessPage, AccessQuery, CellTraffic, NodeTraffic},
-    },
-    peer_request::{PeerRequest, PeerResponse},
+    observe::traffic::{AccessPage, AccessQuery, CellTraffic, NodeTraffic},
+    peer_request::monitoring,
 };
 
 pub(crate) use self::reader::run;
@@ -64,10 +61,10 @@ impl ProxyTraffic {
             all.nodes.push(self.of_node(cell, job));
         }
         let alive: Vec<NodeId> = missing.iter().copied().filter(|node| cell.peers.is_alive(*node)).collect();
-        let request = PeerRequest::Monitoring(MonitoringRequest::Traffic { job: job.clone() });
+        let request = monitoring::ask::Traffic { job: job.clone() };
         let mut asked = cell.peers.ask_each(alive, &request, COUNTERS_TIMEOUT);
         while let Some((node, response)) = asked.next().await {
-            if let Ok(PeerResponse::Monitoring(MonitoringResponse::Traffic(counters))) = response {
+            if let Ok(counters) = response {
                 missing.remove(&node);
                 all.nodes.push(NodeTraffic { node, ..counters });
             }

@@ -13,7 +13,7 @@ use model::{
 use tokio::time::{Instant, sleep};
 use wire::{
     observe::sql::DailySum,
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::{PeerResponse, ask},
 };
 
 use crate::observe::recording::successors;
@@ -74,7 +74,7 @@ async fn send(history: &History, cell: &Cell, origin: NodeId, to: NodeId) -> boo
     let mut skipped = 0;
     while let Ok(sums) = history.sums_of(origin, skipped).await {
         let count = sums.len();
-        if let Err(error) = cell.peers.ask(to, &PeerRequest::StoreDailySums(sums)).await {
+        if let Err(error) = cell.peers.ask(to, &ask::StoreDailySums(sums)).await {
             tracing::debug!("daily sums were not copied: {error}");
             return false;
         }

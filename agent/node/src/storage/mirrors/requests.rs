@@ -13,7 +13,7 @@ use model::{
 use tokio::time::{sleep, timeout};
 use wire::{
     mirrors::{Endpoint, MirrorRequest, MirrorResponse, Verification},
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::{Pong, ask},
 };
 
 use super::{Mirrors, blocking, slot::Slot, verification::BLOCK_BYTES};
@@ -94,8 +94,8 @@ impl Mirrors {
         let applied = if placer == cell.me() {
             0
         } else {
-            match cell.peers.ask_within(placer, &PeerRequest::Ping, QUERY_TIMEOUT).await {
-                Ok(PeerResponse::Pong { applied: Some(applied), .. }) => applied,
+            match cell.peers.ask_within(placer, &ask::Ping, QUERY_TIMEOUT).await {
+                Ok(Pong { applied: Some(applied), .. }) => applied,
                 _ => return Err(NO_PLACER.to_owned()),
             }
         };
@@ -138,11 +138,11 @@ impl Mirrors {
                 timeout(within, self.answer(node, request)).await.map_err(|_| "the ledger has no quorum")?;
             return response.map_err(|refusal| refusal.message);
         }
-        match self.cell.peers.ask_within(node, &PeerRequest::Mirror(request), within).await {
-            Ok(PeerResponse::Mirror(response)) => Ok(response),
-            Ok(_) => Err(format!("{} sent an unexpected response", self.cell.name(node))),
-            Err(error) => Err(error.to_string()),
-        }
+        self.cell
+            .peers
+            .ask_within(node, &ask::Mirror(request), within)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     /// Handles a request from the node `from`, which may be this node.

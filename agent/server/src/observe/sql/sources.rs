@@ -19,7 +19,7 @@ use wire::{
         history::{FileId, Query},
         sql::{Page, PageRequest, Scan},
     },
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::ask,
 };
 
 use crate::observe::cell_history::{self, Queries};
@@ -178,12 +178,12 @@ impl Fetcher {
         if node == self.peers.me() {
             return timeout(PAGE_TIMEOUT, self.history.page(request.clone())).await.ok()?.ok();
         }
-        let question = PeerRequest::ReadPage(Box::new(request.clone()));
+        let question = ask::ReadPage(Box::new(request.clone()));
         tokio::select! {
             biased;
             answer = self.peers.ask_within(node, &question, PAGE_TIMEOUT) => match answer {
                 // Require the cursor to advance, so that a node cannot stall the scan.
-                Ok(PeerResponse::Page(page)) if page.next.is_none() || page.next > request.from => return Some(page),
+                Ok(page) if page.next.is_none() || page.next > request.from => return Some(page),
                 Ok(_) | Err(AskError::Refused { .. }) => return None,
                 Err(error) => tracing::debug!("cannot fetch a history page: {error}"),
             },

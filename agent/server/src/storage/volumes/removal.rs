@@ -25,7 +25,7 @@ use model::{
     volume::VolumeKey,
 };
 use tokio::time::{Instant, sleep};
-use wire::peer_request::{PeerRequest, PeerResponse, VolumeList, VolumeSelector};
+use wire::peer_request::{VolumeList, VolumeSelector, ask};
 
 use crate::request::{
     change,
@@ -303,14 +303,14 @@ async fn ask(
         nodes.iter().copied().filter(|node| *node != me).partition(|node| cell.peers.is_alive(*node));
     answers.missing.extend(dead.into_iter().map(|node| (cell.name(node), "it is gone".into())));
     let patience = if remove { DELETE_TIMEOUT } else { SEARCH_TIMEOUT };
-    let mut asked = cell.peers.ask_each(alive, &PeerRequest::Volumes { of: of.clone(), remove }, patience);
+    let mut asked = cell.peers.ask_each(alive, &ask::Volumes { of: of.clone(), remove }, patience);
     if nodes.contains(&me) {
         answers.found.push((me, find_or_remove_local(local_volumes, of, remove).await?));
     }
     while let Some((node, answer)) = asked.next().await {
         match answer {
-            Ok(PeerResponse::Volumes(found)) => answers.found.push((node, found)),
-            Ok(_) => answers.missing.push((cell.name(node), "unexpected response".into())),
+            Ok(found) => answers.found.push((node, found)),
+
             Err(agent_member::cell::peers::AskError::Refused { refusal, .. }) => return Err(refusal),
             Err(error) => answers.missing.push((cell.name(node), error.without_node_name())),
         }

@@ -9,7 +9,7 @@ use model::{
     ids::{JobKey, NodeId, TaskKey},
 };
 use tokio::task::spawn_blocking;
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::peer_request::ask;
 
 use crate::tasks::Tasks;
 
@@ -28,16 +28,13 @@ pub(super) async fn find(
     nothing: Refusal,
 ) -> Result<(RunId, NodeId), Refusal> {
     let me = tasks.cell.me();
-    let question = PeerRequest::Runs { task, job: earlier.cloned() };
+    let question = ask::Runs { task, job: earlier.cloned() };
     let (mut asked, mut missing) = tasks.cell.ask_members(&question, LIST_TIMEOUT);
     let mut kept: BTreeMap<RunId, NodeId> =
         newest(tasks, task, earlier.cloned()).await.map(|run| (run, me)).into_iter().collect();
     while let Some((node, answer)) = asked.next().await {
         match answer {
-            Ok(PeerResponse::Runs { left: Some(run), .. }) => {
-                kept.extend(run.parse().ok().map(|run: RunId| (run, node)));
-            }
-            Ok(_) => {}
+            Ok(runs) => kept.extend(runs.left.and_then(|run| run.parse().ok()).map(|run: RunId| (run, node))),
             Err(_) => missing.push(tasks.cell.name(node)),
         }
     }

@@ -7,7 +7,7 @@ use model::{
     error::Refusal,
     ids::{JobKey, NodeId, TaskKey},
 };
-use wire::peer_request::{PeerRequest, PeerResponse};
+use wire::peer_request::{RunList, ask};
 
 use super::reader::{self, TaskRuns};
 use crate::tasks::Tasks;
@@ -64,7 +64,7 @@ pub(super) async fn find(
 ) -> Result<Found, Refusal> {
     let mut found = Found::default();
     let cell = &tasks.cell;
-    let question = PeerRequest::Runs { task, job: earlier.cloned() };
+    let question = ask::Runs { task, job: earlier.cloned() };
     if let (Some(node), None) = (likely, earlier) {
         let runs = match node == cell.me() {
             true => Some(reader::list_runs(tasks, task, None).await?),
@@ -92,8 +92,8 @@ pub(super) async fn find(
     Ok(found)
 }
 
-fn parse_runs(told: PeerResponse) -> TaskRuns {
-    let PeerResponse::Runs { newest, runs, .. } = told else { return TaskRuns::default() };
+fn parse_runs(told: RunList) -> TaskRuns {
+    let RunList { newest, runs, .. } = told;
     let newest = newest.and_then(|run| run.parse().ok());
     TaskRuns { all: runs.iter().filter_map(|run| run.parse().ok()).chain(newest).collect(), newest }
 }
@@ -109,7 +109,7 @@ mod tests {
         let key = |text: &str| text.parse::<TaskKey>().unwrap();
         let told = |newest: &str, runs: &[&str]| {
             let runs = runs.iter().map(ToString::to_string).collect();
-            parse_runs(PeerResponse::Runs { newest: Some(newest.into()), runs, left: None })
+            parse_runs(RunList { newest: Some(newest.into()), runs, left: None })
         };
         let mut found = Found::default();
         assert_eq!(found.choose(key("1.7.0"), false), None);

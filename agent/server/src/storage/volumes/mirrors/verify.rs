@@ -17,7 +17,7 @@ use model::{
 use tokio::time::sleep;
 use wire::{
     mirrors::{MirrorRequest, MirrorResponse, Verification},
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::ask,
 };
 
 use super::{holder, read_state};
@@ -73,11 +73,11 @@ async fn ask(
     request: MirrorRequest,
 ) -> Result<Verification, Refusal> {
     let response = match primary == cx.cell.me() {
-        true => Ok(PeerResponse::Mirror(local.mirrors.answer(primary, request).await?)),
-        false => cx.cell.peers.ask(primary, &PeerRequest::Mirror(request)).await,
+        true => Ok(local.mirrors.answer(primary, request).await?),
+        false => cx.cell.peers.ask(primary, &ask::Mirror(request)).await,
     };
     match response {
-        Ok(PeerResponse::Mirror(MirrorResponse::Verification(verification))) => Ok(verification),
+        Ok(MirrorResponse::Verification(verification)) => Ok(verification),
         Ok(_) => Err(invalid("unexpected response")),
         Err(AskError::Refused { refusal, .. }) => Err(refusal),
         Err(error) => {
