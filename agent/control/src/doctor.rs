@@ -324,7 +324,6 @@ async fn measure_reachability(peers: Peers, node: NodeId) -> Reachability {
                 ..Reachability::default()
             }
         }
-
         Err(error) => unreached(error.without_node_name()),
     }
 }

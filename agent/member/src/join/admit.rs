@@ -53,7 +53,6 @@ pub async fn decide(cell: &Cell, held: &IdentityHandle, wanted: CertificateReque
     for node in others {
         match cell.peers.ask(node, &question).await {
             Ok(joined) => return *joined,
-
             Err(AskError::Refused { refusal, .. }) => return JoinResponse::Refused(refusal),
             Err(error) => why = format!("{}: {}", cell.name(node), error.without_node_name()),
         }

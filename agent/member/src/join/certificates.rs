@@ -188,7 +188,6 @@ pub async fn from_others(cell: &Cell, key: &Key, authority: &CellId) -> Result<S
         }
         match cell.peers.ask(node, &question).await {
             Ok(certificate) => return Ok(certificate),
-
             // An outdated copy of the ledger may not contain this node yet, so other nodes are asked too.
             Err(AskError::Refused { refusal, .. }) => failed = CertificateError::Refused(refusal),
             Err(error) => failed = error.into(),

@@ -234,7 +234,6 @@ impl SecretCache {
                     self.cell.placer().filter(|node| *node != peers.me() && peers.is_alive(*node))?;
                 match peers.ask(placer, &question).await {
                     Ok(SealedSecret { index, sealed }) => return Some(Ok((index, sealed))),
-
                     Err(AskError::Refused { refusal, .. }) if refusal.code != ErrorCode::UnknownTask => {
                         return Some(Err(refusal));
                     }

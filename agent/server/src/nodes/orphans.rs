@@ -24,7 +24,6 @@ pub(crate) async fn prune(nodes: &Nodes, node: Option<&str>) -> Result<Pruned, R
     } else {
         match cell.peers.ask_within(id, &ask::EndOrphans, PRUNE_TIMEOUT).await {
             Ok(ended) => ended,
-
             Err(AskError::Refused { refusal, .. }) => return Err(refusal),
             Err(error) => return Err(unreachable(&cell.name(id), &error.without_node_name())),
         }

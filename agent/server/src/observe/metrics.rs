@@ -69,7 +69,6 @@ pub(crate) async fn task_metrics(
     let request = monitoring::ask::Metrics { task, select };
     let why = match cx.cell.peers.ask(node, &request).await {
         Ok(metrics) => return Ok(*metrics),
-
         Err(error) => error.without_node_name(),
     };
     let message = format!("the task is on {}, and {why}", cx.cell.name(node));

@@ -138,11 +138,8 @@ impl Mirrors {
                 timeout(within, self.answer(node, request)).await.map_err(|_| "the ledger has no quorum")?;
             return response.map_err(|refusal| refusal.message);
         }
-        self.cell
-            .peers
-            .ask_within(node, &ask::Mirror(request), within)
-            .await
-            .map_err(|error| error.to_string())
+        let response = self.cell.peers.ask_within(node, &ask::Mirror(request), within).await;
+        response.map_err(|error| error.to_string())
     }
 
     /// Handles a request from the node `from`, which may be this node.

@@ -310,7 +310,6 @@ async fn ask(
     while let Some((node, answer)) = asked.next().await {
         match answer {
             Ok(found) => answers.found.push((node, found)),
-
             Err(agent_member::cell::peers::AskError::Refused { refusal, .. }) => return Err(refusal),
             Err(error) => answers.missing.push((cell.name(node), error.without_node_name())),
         }
