@@ -26,15 +26,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use oci_image::os::if_found;
 use oci_network::Attachment;
 use oci_spec::runtime::Spec;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use sys::os::if_found;
 
 use crate::cgroup::{Limits, Placement};
 
 pub use self::bind::{Bind, BindKind, NfsMount};
-pub use crate::sys::pidfd::Process;
+pub use sys::pidfd::Process;
 
 /// The version that this build writes, and the newest that it can read.
 pub const VERSION: u32 = 1;
@@ -295,7 +295,7 @@ impl Bundle {
     /// Puts the writable layer of a new bundle into the directory `layer`, which then belongs to the bundle.
     /// `limit` is called while that directory is still empty.
     pub fn place_layer(&self, layer: &Path, limit: impl FnOnce()) -> io::Result<()> {
-        crate::sys::delete_tree::delete(layer)?;
+        crate::delete_tree::delete(layer)?;
         fs::remove_dir(self.upper())?;
         std::os::unix::fs::symlink(layer, self.layer_link())?;
         fs::DirBuilder::new().recursive(true).mode(0o755).create(layer)?;
@@ -305,12 +305,12 @@ impl Bundle {
     /// Deletes the directory and the writable layer.
     pub fn delete(&self) -> io::Result<()> {
         if let Ok(layer) = fs::read_link(self.layer_link())
-            && let Err(error) = crate::sys::delete_tree::delete(&layer)
+            && let Err(error) = crate::delete_tree::delete(&layer)
         {
             // A damaged file system elsewhere must not keep the run from ending.
             tracing::warn!("cannot delete {}: {error}", layer.display());
         }
-        crate::sys::delete_tree::delete(&self.dir)
+        crate::delete_tree::delete(&self.dir)
     }
     /// The files that are mounted over the container's `/etc`, if any.
     pub fn etc(&self) -> PathBuf {

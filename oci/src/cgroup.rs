@@ -35,11 +35,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use oci_image::os::if_found;
 use serde::{Deserialize, Serialize};
+use sys::{os::if_found, pidfd};
 
 use self::other_nodes::pids_below;
-use crate::sys::pidfd;
 
 pub use devices::{Device, DeviceAccess};
 pub(crate) use exec_cgroup::ExecCgroup;

@@ -20,15 +20,14 @@ use nix::{
     fcntl::{FcntlArg, fcntl},
     poll::{PollFd, PollFlags, poll},
 };
-use oci_image::os::if_found;
+use sys::{os::if_found, pidfd};
 
 use crate::{
     bundle::{self, Announcement, Bundle, ExitRecord, Process, State},
     cgroup,
-    sys::pidfd,
 };
 
-pub use crate::sys::delete_tree::{delete as delete_tree, empty as empty_tree};
+pub use crate::delete_tree::{delete as delete_tree, empty as empty_tree};
 
 pub use accepts_signal::accepts_signal;
 pub use fork_server::ForkServer;

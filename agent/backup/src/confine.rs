@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use sandbox::{
+use sys::sandbox::{
     Calls,
     Capability::{Chown, DacOverride, Fowner, Fsetid, Setfcap, SysAdmin},
     Paths, Sandbox,

@@ -1,5 +1,5 @@
 //! Backs up directories to restic-format repositories and restores them (docs/backups.md). All I/O is
-//! blocking. This crate must not know about cells, jobs or any covey crate except `sandbox`.
+//! blocking. This crate must not know about cells, jobs or any covey crate except `sys`.
 //!
 //! The agent starts a process for each [`Request`] (see [`child`]), which names a `Store` and the `Work` to
 //! do, and produces an `Outcome`.

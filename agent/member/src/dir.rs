@@ -22,8 +22,8 @@ use nix::{
     errno::Errno,
     fcntl::{Flock, FlockArg},
 };
-use oci_image::os::if_found;
 use serde::{Serialize, de::DeserializeOwned};
+use sys::os::if_found;
 
 /// The newest format that this build writes and reads. Changes are additive: version N−1 can read what
 /// version N wrote, until the ledger's level rises (see `format`). covey 1.x reads up to format 2, so it refuses this one.

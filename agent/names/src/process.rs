@@ -28,8 +28,8 @@ use nix::{
     },
     unistd::{ForkResult, Pid, chdir, dup2, fork, setsid},
 };
-use sandbox::{Calls, Paths, Sandbox};
 use serde::{Deserialize, Serialize};
+use sys::sandbox::{Calls, Paths, Sandbox};
 
 use crate::{
     overloads::Overloads,

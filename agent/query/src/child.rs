@@ -13,8 +13,8 @@ use nix::{
     sys::resource::{Resource, setrlimit},
     unistd::{Gid, Uid, alarm, setgid, setgroups, setuid},
 };
-use sandbox::Sandbox;
 use serde::de::DeserializeOwned;
+use sys::sandbox::Sandbox;
 
 use crate::{
     engine,

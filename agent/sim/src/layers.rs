@@ -22,7 +22,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("mirror", &["ledger", "gossip", "tokio"]),
     ("oci-image", &["oci-network", "libcontainer"]),
     ("oci-network", &["oci-image", "libcontainer"]),
-    ("sandbox", &["model", "oci-image", "tokio"]),
+    ("sys", &["model", "oci-image", "tokio"]),
     ("oci", &["model", "tokio"]),
     ("web", &["gossip", "oci-image", "agent-core", "raft"]),
     ("render", &["ledger", "oci-image", "tokio"]),

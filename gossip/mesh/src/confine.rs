@@ -2,12 +2,12 @@
 
 use std::{io, path::Path};
 
-use sandbox::{Calls, Capability, Paths, Sandbox};
+use sys::sandbox::{Calls, Capability, Paths, Sandbox};
 
 /// Keeps what a new worker needs to set up its device, its socket and its priority.
 pub(crate) fn parent() -> io::Result<()> {
     // The workers carry the writes of mirrored volumes (PROTOCOL mirror-process).
-    sandbox::become_io_flusher();
+    sys::sandbox::become_io_flusher();
     let capabilities = &[Capability::DacOverride, Capability::NetAdmin, Capability::SysNice];
     let calls = &[
         Calls::Supervise,

@@ -34,13 +34,13 @@ use std::{
 };
 
 use parking_lot::{Condvar, Mutex};
+use sys::os::{if_found, remove_all};
 
 use crate::{
     accounts::{Accounts, Payer},
     cancellation::Cancellation,
     digest::Digest,
     layers::Limits,
-    os::{if_found, remove_all},
 };
 
 pub use self::collect::{Collected, StoredImage};

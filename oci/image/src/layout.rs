@@ -9,6 +9,8 @@ mod upload;
 
 use std::{io::Read, path::Path};
 
+use sys::os::now_ms;
+
 use self::files::Files;
 use crate::{
     accounts::Payer,
@@ -17,7 +19,6 @@ use crate::{
     digest::Digest,
     documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, is_config, is_layer},
     manifest::Variants,
-    os::now_ms,
     platform::{self, Platform},
     reference::Reference,
 };

@@ -27,8 +27,6 @@ pub mod layers;
 pub mod layout;
 #[cfg(feature = "store")]
 pub mod manifest;
-#[cfg(feature = "store")]
-pub mod os;
 pub mod pack;
 mod platform;
 #[cfg(feature = "store")]

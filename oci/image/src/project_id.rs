@@ -2,7 +2,7 @@
 
 use std::{io, os::fd::AsRawFd};
 
-use crate::os::done;
+use sys::os::done;
 
 const GET_ATTRIBUTES: libc::Ioctl = 0x801c_581f_u32 as libc::Ioctl;
 const SET_ATTRIBUTES: libc::Ioctl = 0x401c_5820;

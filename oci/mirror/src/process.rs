@@ -22,7 +22,7 @@ use nix::{
     },
     unistd::{ForkResult, dup2, fork, setsid},
 };
-use sandbox::{Calls, Paths, Sandbox};
+use sys::sandbox::{Calls, Paths, Sandbox};
 
 use crate::{
     DROP_UNFLUSHED_VARIABLE, SUBCOMMAND,
@@ -84,7 +84,7 @@ fn detach(cgroups: impl Iterator<Item = PathBuf>) -> io::Result<()> {
 }
 
 fn configure_memory() -> io::Result<()> {
-    sandbox::become_io_flusher();
+    sys::sandbox::become_io_flusher();
     // Without `CAP_SYS_RESOURCE`, the process keeps the agent's score, which is below that of every task.
     let _ = fs::write("/proc/self/oom_score_adj", "-1000");
     // fuser's buffers have 16 MiB, of which it uses little. They must be mapped on demand, and in small pages.

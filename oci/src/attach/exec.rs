@@ -21,13 +21,13 @@ use nix::{
         time::{TimeVal, TimeValLike as _},
     },
 };
-use oci_image::os;
 use serde::{Deserialize, Serialize};
+use sys::os;
 
 use crate::{
     bundle::{Bundle, ExitRecord, Failure},
     container::{self, LiveRun, sealed::SealedBinary},
-    sys::packet,
+    packet,
 };
 use message::{AgentMessage, ExecRequest, HelperMessage, Operation};
 

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use oci_image::os::if_found;
+use sys::os::if_found;
 use waiter::write_times::{FILE as TIMES_FILE, RECORD_BYTES};
 
 use crate::bundle::Stream;

@@ -18,10 +18,10 @@ use nix::sys::{
     inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor},
     statfs::{DEVPTS_SUPER_MAGIC, fstatfs},
 };
-use oci_image::os::fd_path;
+use sys::os::fd_path;
 
 use super::Bundle;
-use crate::sys::packet;
+use crate::packet;
 
 /// The socket in the bundle on which the agent receives the instance.
 const SOCKET: &str = "terminals.sock";

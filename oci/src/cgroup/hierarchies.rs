@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use oci_image::os::unescaped;
+use sys::os::unescaped;
 
 use super::UNIFIED;
 

@@ -6,10 +6,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use sys::pidfd::{self, Process};
+
 use super::group::subdirectories;
 use super::hierarchies::own_hierarchies;
 use super::{Error, KILL_TIMEOUT, Tree, kill_in_rounds, pids_in, remove_tree};
-use crate::sys::pidfd::{self, Process};
 
 /// Prefix of the name of each node's tree; the node's id follows, in 16 hex digits.
 const TREE_PREFIX: &str = "covey-";

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::Error;
 use crate::cgroup::{Placement, Tree};
 use crate::container::sealed::SealedBinary;
-use crate::sys::packet;
+use crate::packet;
 
 /// Starts shims through a process that was executed in advance. Dropping this ends that process; shims keep running.
 #[derive(Debug)]

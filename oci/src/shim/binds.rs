@@ -14,7 +14,7 @@ use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     sys::stat::{Mode, SFlag, mknod},
 };
-use oci_image::os::{fd_path, unescaped};
+use sys::os::{fd_path, unescaped};
 
 use super::{
     container_root::ContainerRoot,

@@ -25,8 +25,8 @@ use nix::{
         statvfs::{FsFlags, statvfs},
     },
 };
-use oci_image::os::now_ms;
 use oci_spec::runtime::{Capability, Spec};
+use sys::{os::now_ms, pidfd};
 use waiter::StartMessage;
 
 use super::{
@@ -47,7 +47,6 @@ use crate::{
     bundle::{Bundle, BundleConfig, ExitRecord, Failure, Process, State, VERSION, terminals},
     spec::{extra_groups, switches_users},
     storage::rootfs,
-    sys::pidfd,
 };
 
 /// The container's name for libcontainer. There is one container per builder.

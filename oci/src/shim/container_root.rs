@@ -13,7 +13,7 @@ use nix::{
     sys::stat::{Mode, mkdirat},
     unistd::{Gid, Uid, UnlinkatFlags, fchown, unlinkat},
 };
-use oci_image::os::{fd_path, if_found};
+use sys::os::{fd_path, if_found};
 
 /// A mounted root file system.
 pub(super) struct ContainerRoot(OwnedFd);

@@ -57,7 +57,7 @@ pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -
         }
         let made = container_root.make_dirs(path, base).and_then(|()| {
             let on = container_root.open_at(path, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
-            let by_number = oci_image::os::fd_path(&on);
+            let by_number = sys::os::fd_path(&on);
             Ok(mount(Some(source), by_number.as_str(), Some(kind), flags, Some(options.as_str()))?)
         });
         made.step(format_args!("mount {target}"))?;

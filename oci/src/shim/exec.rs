@@ -26,6 +26,7 @@ use nix::{
     },
     unistd::{ForkResult, Gid, Pid, Uid, fork, setgroups, setresgid, setresuid},
 };
+use sys::pidfd;
 
 use self::enter::ContainerEntry;
 use super::{
@@ -40,7 +41,6 @@ use crate::{
     bundle::{Bundle, Failure},
     cgroup::ExecCgroup,
     container::LiveRun,
-    sys::pidfd,
 };
 
 /// How long an abandoned command may take to end by itself before it is killed.
@@ -50,7 +50,7 @@ pub(super) fn main() -> ExitCode {
     // SAFETY: nothing in this process owns a descriptor but the standard three.
     let control = unsafe {
         libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0);
-        oci_image::os::owned(libc::fcntl(0, libc::F_DUPFD_CLOEXEC, 3))
+        sys::os::owned(libc::fcntl(0, libc::F_DUPFD_CLOEXEC, 3))
     };
     let Ok(control) = control else { return ExitCode::FAILURE };
     // The child must not inherit descriptors by accident, and processes in the container must not ptrace this one.

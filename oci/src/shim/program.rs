@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn nothing_waits_for_a_shim_that_died_before_it_was_tied_to_it() {
         let mut shim = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-        let held = crate::sys::pidfd::open(shim.id().cast_signed()).unwrap();
+        let held = sys::pidfd::open(shim.id().cast_signed()).unwrap();
         let (reading, writing) = nix::unistd::pipe().unwrap();
         let report = Reporter::new(&writing);
         let program = Program {

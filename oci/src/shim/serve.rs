@@ -29,8 +29,8 @@ use super::{
 };
 use crate::{
     bundle::Failure,
+    packet,
     spec::seccomp::{self, Filter},
-    sys::packet,
 };
 
 /// PATH_MAX of Linux.

@@ -15,7 +15,7 @@ use std::{
 };
 
 use nix::{fcntl::OFlag, sys::stat::Mode};
-use oci_image::os::{fd_path, if_found};
+use sys::os::{fd_path, if_found};
 
 use super::{
     binds::Owner,
@@ -25,8 +25,8 @@ use super::{
 };
 use crate::{
     bundle::{Bind, BindKind, Failure},
+    delete_tree,
     storage::sized_dir::{SizedDir, Space},
-    sys::delete_tree,
 };
 
 /// The directories of a volume's path that can have an image: `OWNER/JOB/INDEX/NAME`.

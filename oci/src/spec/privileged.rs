@@ -9,8 +9,8 @@ use std::{
 };
 
 use caps::CapSet;
-use oci_image::os::if_found;
 use oci_spec::runtime::{Capability, LinuxDevice, LinuxDeviceType, Spec};
+use sys::os::if_found;
 
 use super::capability;
 

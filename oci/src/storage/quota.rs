@@ -15,10 +15,8 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-use oci_image::{
-    os::{done, now_ms, tolerate},
-    project_id::ProjectId,
-};
+use oci_image::project_id::ProjectId;
+use sys::os::{done, now_ms, tolerate};
 
 use crate::bundle::Bundle;
 

@@ -38,14 +38,12 @@ use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     sys::{prctl::set_pdeathsig, signal::Signal},
 };
-use oci_image::{
-    disk,
-    os::{done, fd_path, if_found, unescaped},
-};
+use oci_image::disk;
+use sys::os::{done, fd_path, if_found, unescaped};
 
 use crate::{
+    delete_tree,
     storage::quota::{Quotas, project::Project},
-    sys::delete_tree,
 };
 
 pub use self::repair::{check_room_for_repair, failed_below};

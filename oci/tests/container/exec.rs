@@ -218,7 +218,7 @@ fn hanging_up_kills_the_command_and_its_children() {
     // Simulates the agent's death, which closes its descriptors.
     let RunningCommand { pid, io: ends, handle: end } =
         exec::spawn(&shim(), &task.bundle, &sh("sleep 1000")).unwrap();
-    let command = oci::sys::pidfd::open(pid).unwrap();
+    let command = sys::pidfd::open(pid).unwrap();
     drop((ends, end));
     let mut fds = [nix::poll::PollFd::new(std::os::fd::AsFd::as_fd(&command), nix::poll::PollFlags::POLLIN)];
     assert_eq!(nix::poll::poll(&mut fds, 10_000u16), Ok(1), "the command ends");

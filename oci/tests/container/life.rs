@@ -131,7 +131,7 @@ fn killing_a_shim_kills_its_container_and_leaves_no_record() {
     let running = world.run("lost", "sleep 1000 & sleep 1000").start();
     let state = running.state().clone();
     let placement = world.tree.placement(oci::cgroup::Band::Batch, "lost");
-    let init = oci::sys::pidfd::open(state.init.pid).unwrap();
+    let init = sys::pidfd::open(state.init.pid).unwrap();
     assert!(container::signal(&state.shim, libc::SIGKILL).unwrap());
     running.gone();
     let mut fds = [nix::poll::PollFd::new(std::os::fd::AsFd::as_fd(&init), nix::poll::PollFlags::POLLIN)];
@@ -146,7 +146,7 @@ fn killing_a_shim_kills_its_container_and_leaves_no_record() {
 fn remove_kills_running_containers() {
     let world = World::new();
     let running = world.run("busy", "sleep 1000 & sleep 1000").start();
-    let init = oci::sys::pidfd::open(running.state().init.pid).unwrap();
+    let init = sys::pidfd::open(running.state().init.pid).unwrap();
     container::remove(&running.bundle).unwrap();
     running.gone();
     let mut fds = [nix::poll::PollFd::new(std::os::fd::AsFd::as_fd(&init), nix::poll::PollFlags::POLLIN)];

@@ -224,7 +224,7 @@ fn the_tree_has_bands_with_weights_and_is_listed_killed_and_cleared() {
     assert!(shares("spare") * 20 < all);
     assert_eq!(world.tree.list(), [(Band::Batch, "one".to_string())]);
     // A run without a record is killed by name. A process leaves its cgroup shortly before it has ended.
-    let init = oci::sys::pidfd::open(running.state().init.pid).unwrap();
+    let init = sys::pidfd::open(running.state().init.pid).unwrap();
     world.tree.kill("one").unwrap();
     let mut fds = [PollFd::new(init.as_fd(), PollFlags::POLLIN)];
     assert_eq!(poll(&mut fds, PollTimeout::from(30_000u16)), Ok(1), "it lives on");

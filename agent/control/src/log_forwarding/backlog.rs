@@ -14,7 +14,7 @@ use oci::bundle::{
     Bundle, Stream,
     logs::{self, Position},
 };
-use oci_image::os::if_found;
+use sys::os::if_found;
 
 use super::{
     cursors::{Cursor, Cursors, Gap, Run},

@@ -11,8 +11,8 @@ use std::{
 use agent_member::dir::{self, DirError};
 use api::Secret;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use oci_image::os::if_found;
 use serde::{Deserialize, Serialize};
+use sys::os::if_found;
 use wire::images::{Credential, Login};
 
 use super::{endpoint::DOCKER_HUB, locked};

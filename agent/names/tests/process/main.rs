@@ -272,6 +272,6 @@ fn nothing_is_forwarded_for_a_client_that_is_internal_or_has_no_usable_server() 
 #[test]
 fn the_responder_is_confined() {
     let world = World::new(&zone(&[("ann", "db")]));
-    let status = sandbox::Status::of(world.responder.pid()).unwrap();
+    let status = sys::sandbox::Status::of(world.responder.pid()).unwrap();
     assert!(status.is_confined_to(&[]), "{status:x?}");
 }

@@ -15,7 +15,7 @@ use agent_member::journal::Journal;
 use host::{sweeps::Sweeps, ticks::tick};
 use model::{job::container::Source, task::TaskSpec};
 use oci::{bundle::Bundle, container::delete_tree, storage::quota::project::Project};
-use oci_image::os::if_found;
+use sys::os::if_found;
 use tokio::task::spawn_blocking;
 
 use super::{

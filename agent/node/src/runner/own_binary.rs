@@ -8,7 +8,7 @@ use std::{
 };
 
 use host::sync::locked;
-use oci_image::os::if_found;
+use sys::os::if_found;
 
 /// The path from which the agent starts its helper processes. It always refers to the running binary.
 pub const RUNNING_BINARY: &str = "/proc/self/exe";

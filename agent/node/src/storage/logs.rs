@@ -15,8 +15,8 @@ use agent_core::event::RunId;
 use agent_member::dir::{DirError, io_error};
 use host::{clock, private_files};
 use model::ids::{JobKey, TaskKey};
-use oci_image::os::if_found;
 use serde::{Deserialize, Serialize};
+use sys::os::if_found;
 
 pub use self::retained::{DeletedLog, RetainedLogs};
 

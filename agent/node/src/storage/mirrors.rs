@@ -32,7 +32,7 @@ use host::{own_thread::in_own_thread, sync::locked, ticks::tick};
 use mirror::CopyDir;
 use model::mirror::{CopyReport, MirrorId};
 use oci::{cgroup::Tree, storage::sized_dir::mirrored};
-use oci_image::os::if_found;
+use sys::os::if_found;
 use tokio::{sync::Notify, task::JoinSet};
 
 pub use self::shutdown::{abort_all, stop_all};

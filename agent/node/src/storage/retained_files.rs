@@ -19,7 +19,7 @@ use agent_member::dir::{DirError, io_error};
 use host::{lanes::PerKey, private_files, sync::locked};
 use model::ids::TaskKey;
 use oci::{bundle::Bundle, container};
-use oci_image::os::if_found;
+use sys::os::if_found;
 
 use crate::storage::logs;
 

@@ -42,8 +42,8 @@ use model::{
     volume::VolumeKey,
 };
 use oci::bundle::BundleConfig;
-use oci_image::os::if_found;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use sys::os::if_found;
 use tokio::{sync::Notify, task::spawn_blocking, time::timeout};
 
 pub use self::copies::relative_path;

@@ -14,7 +14,7 @@ use agent_member::{
     retry::Retry,
 };
 use agent_node::observe::recording;
-use oci_image::os::if_found;
+use sys::os::if_found;
 use tokio::{sync::mpsc::UnboundedSender, time::sleep};
 
 use crate::daemon::{AgentError, end::End};

@@ -44,7 +44,7 @@ pub(crate) fn confine() -> io::Result<&'static Position> {
     }
     #[cfg(target_os = "linux")]
     {
-        use sandbox::{Calls, Sandbox};
+        use sys::sandbox::{Calls, Sandbox};
         let sandbox = Sandbox { calls: &[Calls::Threads], ..Sandbox::default() };
         // A client may run in an emulator that has no seccomp. The limits above still keep it from opening files.
         let _ = sandbox.enter();

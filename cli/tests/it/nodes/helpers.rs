@@ -8,11 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sandbox::{
+use serde_json::json;
+use sys::sandbox::{
     Capability::{self, Chown, DacOverride, Fowner, Fsetid, Setfcap, SysAdmin},
     Status,
 };
-use serde_json::json;
 
 use crate::support::binary;
 

@@ -3,11 +3,12 @@
 
 use std::{collections::BTreeMap, fs, os::unix::fs::symlink, path::PathBuf, sync::Arc};
 
+use sys::os::if_found;
+
 use super::{Error, Store, image::chain_ids, list_dir};
 use crate::{
     accounts::{Accounts, INODE_BYTES, Payer, Reservation},
     digest::Digest,
-    os::if_found,
 };
 
 pub(super) type Charges = BTreeMap<Content, Arc<Reservation>>;

@@ -7,14 +7,10 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use sys::os::{if_found, now_ms};
 
 use super::{Error, Store, list_dir, sync_dir};
-use crate::{
-    digest::Digest,
-    manifest::Variants,
-    os::{if_found, now_ms},
-    reference::Reference,
-};
+use crate::{digest::Digest, manifest::Variants, reference::Reference};
 
 /// An image name with the manifest it refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,12 +14,12 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2};
 use nix::sys::stat::{FileStat, Mode, SFlag, UtimensatFlags, fchmod, fstatat, mkdirat, mknodat, utimensat};
 use nix::sys::time::TimeSpec;
+use sys::os::{done, fd_path, remove_all};
 
 use super::Limits;
 use super::fault::{Fault, shown};
 use super::path;
 use crate::accounts::INODE_BYTES;
-use crate::os::{done, fd_path, remove_all};
 
 /// The attribute that hides a directory's content in the lower layers.
 const OPAQUE: &[u8] = b"trusted.overlay.opaque";

@@ -10,6 +10,7 @@ use std::{
 
 use nix::fcntl::OFlag;
 use serde::de::DeserializeOwned;
+use sys::os::if_found;
 
 use super::{Error, PushedArchive};
 use crate::{
@@ -18,7 +19,6 @@ use crate::{
     digest::Digest,
     documents::{Descriptor, MAX_DOCUMENT_BYTES, blob_name},
     layers::{Archive, Decompressed, Kind, Limits, is_compressed},
-    os::if_found,
 };
 
 /// Maximum number of files in an archive. An image has a few per layer.

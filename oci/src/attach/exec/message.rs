@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Exec, ExitStatus};
 use crate::bundle::Failure;
-use crate::sys::packet;
+use crate::packet;
 
 /// The maximum size of a message; it must fit into a socket's buffer.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 128 << 10;

@@ -10,7 +10,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use nix::unistd::{chdir, chroot};
-use sandbox::{Calls, Capability, Sandbox};
+use sys::sandbox::{Calls, Capability, Sandbox};
 
 use super::{Command, Ending, Reporter, Step as _, become_root, failed, set_stdio};
 use crate::attach::exec::message::ExecRequest;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use oci_image::os::{done, owned};
+use sys::os::{done, owned};
 
 use crate::attach::exec::{WindowSize, resize};
 

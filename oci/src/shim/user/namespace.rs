@@ -16,8 +16,8 @@ use nix::{
     sys::{prctl::set_pdeathsig, signal::Signal},
     unistd::{Uid, geteuid, seteuid},
 };
-use oci_image::os::done;
 use oci_spec::runtime::{LinuxNamespaceType, Spec};
+use sys::os::done;
 
 use crate::{bundle::IdMap, storage::rootfs::user_namespace};
 

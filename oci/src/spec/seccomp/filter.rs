@@ -17,8 +17,8 @@ use nix::{
     },
     unistd::{ForkResult, fork},
 };
-use oci_image::os::done;
 use oci_spec::runtime::{Arch, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompOperator};
+use sys::os::done;
 
 /// A filter could not be compiled.
 #[derive(Debug, thiserror::Error)]

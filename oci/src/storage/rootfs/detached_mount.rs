@@ -8,7 +8,7 @@ use std::{
 };
 
 use libc::{MOUNT_ATTR_NODEV, MOUNT_ATTR_NOEXEC, MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
-use oci_image::os::tolerate;
+use sys::os::tolerate;
 
 use super::{Error, namespace_for, nfs, syscalls, user_namespace};
 use crate::bundle::{IdMap, NfsMount};
@@ -78,7 +78,7 @@ impl DetachedMount {
 
     /// Open the mount's root. The mount can then neither be attached nor changed any more.
     pub(crate) fn into_file(self) -> io::Result<File> {
-        File::open(oci_image::os::fd_path(&self.0))
+        File::open(sys::os::fd_path(&self.0))
     }
 
     /// Attaches the mount to a file or directory in the current mount namespace.

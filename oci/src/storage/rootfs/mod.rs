@@ -21,12 +21,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use oci_image::{
-    disk::hint,
-    os::{fd_path, if_found, tolerate},
-};
+use oci_image::disk::hint;
+use sys::os::{fd_path, if_found, tolerate};
 
-use crate::{bundle::IdMap, sys::delete_tree};
+use crate::{bundle::IdMap, delete_tree};
 use syscalls::FsContext;
 
 pub(crate) use detached_mount::DetachedMount;

@@ -12,7 +12,7 @@ use std::{
 };
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-use oci_image::os::{done, owned};
+use sys::os::{done, owned};
 
 /// The directory argument for calls that are given an absolute path.
 // SAFETY: AT_FDCWD is a constant that the calls accept, not a descriptor that could be closed.

@@ -25,7 +25,7 @@ pub(crate) fn make(map: &IdMap) -> io::Result<OwnedFd> {
     let pid = unsafe {
         libc::clone(wait_to_be_killed, stack.as_mut_ptr_range().end.cast(), flags, std::ptr::null_mut())
     };
-    oci_image::os::done(pid)?;
+    sys::os::done(pid)?;
     let child = Child { pid, _stack: stack };
     let ids = format!("0 {} {}\n", map.host, map.size);
     fs::write(format!("/proc/{}/uid_map", child.pid), &ids)?;

@@ -8,10 +8,11 @@ use std::{
 };
 
 use nix::fcntl::{RenameFlags, renameat2};
-use oci_image::{disk, os::if_found};
+use oci_image::disk;
+use sys::os::if_found;
 
 use super::{COPY_SUFFIX, SizedDir, Space, bytes_to_hold, image_bytes, run, tied_program};
-use crate::{storage::quota::project::Project, sys::delete_tree};
+use crate::{delete_tree, storage::quota::project::Project};
 
 impl SizedDir {
     pub(super) fn create_project(&self, bytes: u64) -> io::Result<()> {

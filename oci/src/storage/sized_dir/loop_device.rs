@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use oci_image::os::done;
+use sys::os::done;
 
 const LOOP_GET_STATUS64: libc::Ioctl = 0x4c05;
 const LOOP_SET_CAPACITY: libc::Ioctl = 0x4c07;

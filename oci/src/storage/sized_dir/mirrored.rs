@@ -17,7 +17,7 @@ use nix::{
     mount::{MntFlags, umount2},
     sys::statvfs::statvfs,
 };
-use oci_image::os::{done, if_found, unescaped};
+use sys::os::{done, if_found, unescaped};
 
 use super::{
     BLOCK_BYTES, EXT4_IOC_RESIZE_FS, FORMAT_OPTIONS, Space, device_of,

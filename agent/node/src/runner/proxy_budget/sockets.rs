@@ -7,7 +7,7 @@ use std::{
     os::fd::AsRawFd as _,
 };
 
-use oci_image::os::{done, owned, tolerate};
+use sys::os::{done, owned, tolerate};
 
 /// Calls `visit` with the peer and the socket of each connection that the process has accepted on one of `ports`.
 /// A process that has ended has no connections.
@@ -16,7 +16,7 @@ pub(super) fn visit_connections(
     ports: &[u16],
     mut visit: impl FnMut(IpAddr, &TcpStream),
 ) -> io::Result<()> {
-    let Some(process) = tolerate(libc::ESRCH, oci::sys::pidfd::open(pid))? else { return Ok(()) };
+    let Some(process) = tolerate(libc::ESRCH, sys::pidfd::open(pid))? else { return Ok(()) };
     let Some(entries) = tolerate(libc::ENOENT, fs::read_dir(format!("/proc/{pid}/fd")))? else {
         return Ok(());
     };

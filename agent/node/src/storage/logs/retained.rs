@@ -19,7 +19,7 @@ use agent_core::{
 };
 use agent_member::dir::{DirError, io_error};
 use host::{clock, private_files, sync::locked};
-use oci_image::os::if_found;
+use sys::os::if_found;
 
 use super::{Origin, list_runs, origin};
 

@@ -11,8 +11,8 @@ use model::{
     mirror::{Epoch, MirrorId},
     volume::VolumeKey,
 };
-use oci_image::os::if_found;
 use serde::{Deserialize, Serialize};
+use sys::os::if_found;
 
 const NOTE_FILE: &str = "note.json";
 

@@ -19,7 +19,8 @@ use oci::{
     bundle::Bundle,
     container::{self, LiveRun},
 };
-use oci_image::{disk, os::if_found};
+use oci_image::disk;
+use sys::os::if_found;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{

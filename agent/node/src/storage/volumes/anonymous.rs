@@ -23,7 +23,7 @@ use agent_member::handles::node_handle::NodeHandle;
 use host::{private_files, sweeps::Sweeps};
 use model::job::container::{Source, Volume};
 use oci::container;
-use oci_image::os::{if_found, tolerate};
+use sys::os::{if_found, tolerate};
 use tokio::{
     sync::Notify,
     task::spawn_blocking,

@@ -17,7 +17,7 @@ use oci::{
     container::delete_tree,
     storage::sized_dir::{SizedDir, Space},
 };
-use oci_image::os::if_found;
+use sys::os::if_found;
 
 use super::{
     LAST_USE_FILE, LastUse, Volumes,

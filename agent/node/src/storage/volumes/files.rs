@@ -23,7 +23,7 @@ use nix::{
     fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
 };
 use oci::container::{delete_tree, empty_tree};
-use oci_image::os::fd_path;
+use sys::os::fd_path;
 
 use super::{Volumes, subdirectories};
 

@@ -30,7 +30,8 @@ use oci::{
     bundle::Bundle,
     storage::sized_dir::{SizedDir, Space},
 };
-use oci_image::{disk, os::if_found};
+use oci_image::disk;
+use sys::os::if_found;
 use tokio::sync::{OwnedRwLockWriteGuard, watch};
 
 use super::{Hold, Volumes, VolumesByJob, sizes::runs_using, subdirectories};

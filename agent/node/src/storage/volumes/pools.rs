@@ -24,7 +24,8 @@ use std::{
 use host::{clock, private_files, sync::locked};
 use model::{ceilings::NodeCeilings, ids::JobKey};
 use oci::storage::sized_dir::{SizedDir, Space, unmount_below};
-use oci_image::{disk, os::if_found};
+use oci_image::disk;
+use sys::os::if_found;
 use tokio::task::spawn_blocking;
 use wire::diagnosis::NodeWarning;
 

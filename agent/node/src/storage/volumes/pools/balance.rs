@@ -35,10 +35,8 @@ use oci::storage::{
     quota::project::{Amount, Project, promised_outside_pools},
     sized_dir::SizedDir,
 };
-use oci_image::{
-    disk,
-    os::{fd_path, if_found},
-};
+use oci_image::disk;
+use sys::os::{fd_path, if_found};
 
 use super::{Volumes, ceiling_of};
 

@@ -2,7 +2,7 @@
 
 use libc::c_long;
 
-use crate::{filter::Rule, processor};
+use super::{filter::Rule, processor};
 
 /// A group of system calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

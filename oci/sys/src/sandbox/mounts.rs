@@ -20,7 +20,7 @@ use std::{
 
 use libc::{c_long, c_uint};
 
-use crate::files::{Paths, RANDOM_DEVICES};
+use super::files::{Paths, RANDOM_DEVICES};
 
 /// The only part of `/proc` that stays visible.
 const OWN_DESCRIPTORS: &str = "/proc/self/fd";

@@ -6,7 +6,7 @@
 //! A helper that may change the owners of files first hides all paths but its own, with `mounts`.
 //!
 //! A refused system call fails with `ENOSYS`, so that a C library falls back from a newer call to an older one.
-//! `strace -f -Z` shows the refused calls. This crate must not depend on any other crate of covey.
+//! `strace -f -Z` shows the refused calls.
 
 mod calls;
 mod capabilities;

@@ -2,7 +2,7 @@
 
 use std::{env, fs, net::UdpSocket, os::unix::net::UnixStream, path::Path, process::Command, thread};
 
-use crate::{Calls, Capability, Paths, Sandbox, Status};
+use super::{Calls, Capability, Paths, Sandbox, Status};
 
 /// Asks the kernel directly, so that the tests notice a sandbox that wrongly skips Landlock.
 fn has_landlock() -> bool {
@@ -124,7 +124,7 @@ fn after_hiding_other_paths_only_writable_files_can_get_a_new_owner() {
         }
         let link = dir.join("link");
         std::os::unix::fs::symlink("readable/writable", &link).unwrap();
-        let hides = crate::mounts::is_supported().unwrap();
+        let hides = super::mounts::is_supported().unwrap();
         let readable = dir.join("readable");
         let missing = dir.join("missing");
         Paths { readable: &[&readable, &missing], writable: &[&link] }.hide_all_others().unwrap();

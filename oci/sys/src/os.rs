@@ -1,4 +1,4 @@
-//! Small additions to the standard library that several modules need.
+//! Small additions to the standard library that several crates need.
 
 use std::os::fd::{AsRawFd, FromRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};

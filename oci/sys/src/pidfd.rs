@@ -6,8 +6,9 @@ use std::{
     os::fd::{AsRawFd as _, OwnedFd},
 };
 
-use oci_image::os::{done, owned, tolerate};
 use serde::{Deserialize, Serialize};
+
+use crate::os::{done, owned, tolerate};
 
 /// Open a pidfd for `pid`. It polls as readable once the process has ended.
 ///
@@ -26,7 +27,7 @@ pub fn open(pid: i32) -> io::Result<OwnedFd> {
 /// Frees the memory of a killed process immediately. The process would otherwise have to be scheduled first,
 /// and a preemptible one may wait for the CPU while others need its memory. Needs Linux 5.15, and fails if
 /// there is nothing to free.
-pub(crate) fn release_memory(process: &OwnedFd) -> io::Result<()> {
+pub fn release_memory(process: &OwnedFd) -> io::Result<()> {
     // SAFETY: a plain system call.
     done(unsafe { libc::syscall(libc::SYS_process_mrelease, process.as_raw_fd(), 0) })
 }
@@ -39,7 +40,7 @@ pub fn signal(process: &OwnedFd, signal: i32) -> io::Result<()> {
 }
 
 /// Turns the error for a process that has exited (`ESRCH`) into `Ok(None)`.
-pub(crate) fn if_alive<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub fn if_alive<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     tolerate(libc::ESRCH, result)
 }
 
