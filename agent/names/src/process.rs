@@ -7,29 +7,29 @@ use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, Read as _, Seek as _, Write as _},
     os::{
-        fd::{AsFd as _, AsRawFd as _},
-        unix::{
-            fs::{MetadataExt as _, OpenOptionsExt as _},
-            process::CommandExt as _,
-        },
+        fd::AsFd as _,
+        unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     },
     path::{self, Path, PathBuf},
-    process::{Command, ExitCode, Stdio},
+    process::ExitCode,
     thread,
     time::{Duration, Instant},
 };
 
 use nix::{
     sys::{
-        prctl,
         resource::{Resource, getrlimit, setrlimit},
-        signal::{SigSet, Signal, kill},
+        signal::{SigSet, Signal},
         signalfd::{SfdFlags, SignalFd},
     },
-    unistd::{ForkResult, Pid, chdir, dup2, fork, setsid},
+    unistd::chdir,
 };
 use serde::{Deserialize, Serialize};
-use sys::sandbox::{Calls, Paths, Sandbox};
+use sys::{
+    helper::{self, Helper, LaunchError, Readiness, Side},
+    pidfd::if_alive,
+    sandbox::{Calls, Paths, Sandbox},
+};
 
 use crate::{
     overloads::Overloads,
@@ -84,21 +84,19 @@ impl Responder {
     /// - `cgroups` are the cgroups that the process moves into, so that it is independent of the agent.
     pub fn start(exe: &Path, dir: &Path, cgroups: &[PathBuf]) -> Result<Responder, StartError> {
         if let Some(running) = Responder::find(dir)
-            && running.executes(exe)
+            && helper::executes(running.pid(), exe)
         {
             return Ok(running);
         }
         let failed = |source| StartError::Execute { exe: exe.to_path_buf(), source };
-        let mut command = Command::new(exe);
         // The path must be absolute, because the responder changes its working directory.
         let dir = path::absolute(dir).map_err(failed)?;
-        command.arg0("covey").arg(SUBCOMMAND).arg(&dir).args(cgroups).env_clear().stdin(Stdio::null());
-        // The responder closes both pipes when it is ready.
-        let output = command.output().map_err(failed)?;
-        if !output.status.success() || !output.stderr.is_empty() {
-            return Err(StartError::Failed(String::from_utf8_lossy(&output.stderr).trim().to_string()));
-        }
-        Responder::find(&dir).ok_or_else(|| StartError::Failed("it exited immediately".into()))
+        let launched = helper::launch(helper::command(exe, SUBCOMMAND).arg(&dir).args(cgroups));
+        let found = launched.and_then(|()| Responder::find(&dir).ok_or(LaunchError::Exited));
+        found.map_err(|error| match error {
+            LaunchError::Execute(source) => failed(source),
+            other => StartError::Failed(other.to_string()),
+        })
     }
 
     /// The running responder of the directory.
@@ -130,17 +128,12 @@ impl Responder {
 
     /// Stops the responder once it is no longer needed. Queries in progress are still answered.
     pub fn stop(self) {
-        if self.state.is_responder() {
-            // The process may have exited already.
-            let _ = kill(Pid::from_raw(self.state.pid), Signal::SIGTERM);
+        if let Ok(process) = Helper::open(self.state.pid)
+            && self.state.is_responder()
+        {
+            process.signal(libc::SIGTERM);
             self.wait();
         }
-    }
-
-    fn executes(&self, exe: &Path) -> bool {
-        let id = |path: &Path| fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
-        // If `exe` is gone, nothing can replace the process.
-        id(exe).is_none_or(|exe| id(Path::new(&format!("/proc/{}/exe", self.state.pid))) == Some(exe))
     }
 }
 
@@ -171,36 +164,27 @@ pub const SUBCOMMAND: &str = "dns-responder";
 /// Run as `covey dns-responder DIRECTORY CGROUP…`, with the arguments after the first. Must be called before any thread
 /// exists.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let args: Vec<PathBuf> = args.map(PathBuf::from).collect();
-    let Some((dir, cgroups)) = args.split_first() else {
+    let mut paths = args.map(PathBuf::from);
+    let Some(dir) = paths.next() else {
         eprintln!("covey {SUBCOMMAND} is started by the agent");
         return ExitCode::from(2);
     };
-    // The agent waits for this process only; the responder itself is a child of init.
     // SAFETY: there is one thread.
-    let served = match unsafe { fork() } {
-        Ok(ForkResult::Parent { .. }) => Ok(()),
-        Ok(ForkResult::Child) => {
-            detach(cgroups);
-            serve(dir).map_err(|error| format!("{}: {error}", dir.display()))
+    let served = match unsafe { helper::detach(PROCESS_NAME, paths) } {
+        Ok(Side::Launcher) => Ok(()),
+        Ok(Side::Helper) => {
+            prepare();
+            serve(&dir).map_err(|error| format!("{}: {error}", dir.display()))
         }
         Err(error) => Err(format!("cannot start another process: {error}")),
     };
     served.inspect_err(|why| eprintln!("{why}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-/// Detaches the process from the agent's descriptors, session and cgroups.
-fn detach(cgroups: &[PathBuf]) {
+/// Closes the agent's descriptors, and configures the allocator.
+fn prepare() {
     // SAFETY: nothing in this process owns a descriptor but the standard three.
-    unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
-    // This fails only for a process group leader, which a freshly forked child is not.
-    let _ = setsid();
-    // This cannot fail for a valid name.
-    let _ = prctl::set_name(PROCESS_NAME);
-    for dir in cgroups {
-        // If a hierarchy refuses, the process stays in the agent's cgroup there.
-        let _ = fs::write(dir.join("cgroup.procs"), "0");
-    }
+    unsafe { helper::close_descriptors_from(3) };
     // Large buffers are returned to the system at once. Otherwise a process that has read a large zone stays large.
     // SAFETY: no preconditions.
     unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, 64 << 10) };
@@ -224,9 +208,9 @@ fn serve(dir: &Path) -> io::Result<()> {
     state.write(&mut file)?;
     let overloads = Overloads::new(dir, Instant::now());
     let mut server = Server::new(sockets, zone, overloads, raise_descriptor_limit());
-    let null = OpenOptions::new().read(true).write(true).open("/dev/null")?;
+    let readiness = Readiness::prepare()?;
     confine(dir)?;
-    close_standard_streams(null)?;
+    readiness.announce()?;
 
     loop {
         match server.run(signals.as_fd(), Instant::now() + REMOVAL_CHECK_INTERVAL)? {
@@ -269,12 +253,14 @@ fn take_over(file: &mut File) -> io::Result<Sockets> {
     if !running.is_responder() {
         return Err(io::Error::other("another process has locked the state file"));
     }
-    let sockets = Sockets::take(running.pid, running.sockets);
-    // The old responder may have exited already. The lock shows whether it has.
-    let _ = kill(Pid::from_raw(running.pid), Signal::SIGTERM);
+    let Some(old) = if_alive(Helper::open(running.pid))? else {
+        file.lock()?;
+        return Sockets::bind(running.port);
+    };
+    let sockets = Sockets::take(&old, running.sockets);
+    old.signal(libc::SIGTERM);
     if !lock_within(file, RELEASE_TIMEOUT) {
-        // The old responder may have exited in the meantime.
-        let _ = kill(Pid::from_raw(running.pid), Signal::SIGKILL);
+        old.signal(libc::SIGKILL);
         file.lock()?;
     }
     sockets.or_else(|_| Sockets::bind(running.port))
@@ -289,10 +275,4 @@ fn lock_within(file: &File, timeout: Duration) -> bool {
         thread::sleep(Duration::from_millis(1));
     }
     true
-}
-
-/// Tells the agent that the responder is ready.
-fn close_standard_streams(null: File) -> io::Result<()> {
-    (0..=2).try_for_each(|fd| dup2(null.as_raw_fd(), fd).map(drop))?;
-    Ok(())
 }

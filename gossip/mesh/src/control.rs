@@ -9,12 +9,12 @@ use std::{
         unix::process::CommandExt as _,
     },
     path::{self, Path, PathBuf},
-    process::Command,
     thread,
     time::{Duration, Instant},
 };
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use sys::helper::{self, Helper, LaunchError};
 
 use crate::{
     descriptors::Descriptors,
@@ -22,7 +22,7 @@ use crate::{
     parent::SUBCOMMAND,
     peers::{PEERS_FILE, Peers, create_directory},
     port::Port,
-    process::Process,
+    process,
     spare_cpu::NodeCpu,
     status::Status,
 };
@@ -70,7 +70,7 @@ pub struct Mesh {
     status: File,
     device: Option<OwnedFd>,
     /// The parent, if it runs the right binary with these descriptors.
-    parent: Option<Process>,
+    parent: Option<Helper>,
 }
 
 impl Mesh {
@@ -79,23 +79,23 @@ impl Mesh {
     /// # Errors
     /// The port cannot be opened.
     pub fn open(settings: Settings) -> io::Result<Mesh> {
-        if let Some(parent) = Process::find(&settings.dir) {
+        if let Some(parent) = process::find(&settings.dir) {
             match Descriptors::of(&parent) {
                 Ok(descriptors) => return Mesh::adopt(settings, parent, descriptors),
                 // A security module may forbid taking descriptors. The agent needs its port nevertheless.
-                Err(_) => parent.stop(),
+                Err(_) => process::stop(&parent),
             }
         }
         let port = bind(settings.listen)?;
         Ok(Mesh { settings, port, status: Status::create_file()?, device: None, parent: None })
     }
 
-    fn adopt(settings: Settings, parent: Process, descriptors: Descriptors) -> io::Result<Mesh> {
+    fn adopt(settings: Settings, parent: Helper, descriptors: Descriptors) -> io::Result<Mesh> {
         let Descriptors { port, status, device } = descriptors;
         let device = Some(device);
         if port.satisfies(settings.listen) {
             port.discard_stale_packets();
-            let parent = parent.executes(&settings.exe).then_some(parent);
+            let parent = helper::executes(parent.pid, &settings.exe).then_some(parent);
             return Ok(Mesh { settings, port, status, device, parent });
         }
         if port.agent.local_addr()?.port() == settings.listen.port() {
@@ -103,7 +103,7 @@ impl Mesh {
             let mut any_port = settings.listen;
             any_port.set_port(0);
             UdpSocket::bind(any_port)?;
-            parent.stop();
+            process::stop(&parent);
         }
         drop(port);
         Ok(Mesh { port: bind(settings.listen)?, settings, status, device, parent: None })
@@ -132,7 +132,7 @@ impl Mesh {
     /// Starts the parent unless the right one is running. While one is being replaced, packets wait in the queues
     /// of the device and the socket. Call [`Mesh::ensure_device`] first.
     pub fn ensure_process(&mut self) -> Result<(), Problem> {
-        if !self.parent.as_ref().is_some_and(Process::is_running) {
+        if !self.parent.as_ref().is_some_and(Helper::is_running) {
             self.parent = None;
             let device = self.device.as_ref().ok_or(Problem::NoTun)?;
             self.parent = Some(self.start_parent(device).map_err(Problem::Start)?);
@@ -140,26 +140,22 @@ impl Mesh {
         self.status().failure.map_or(Ok(()), |why| Err(Problem::Worker(why)))
     }
 
-    fn start_parent(&self, device: &OwnedFd) -> io::Result<Process> {
+    fn start_parent(&self, device: &OwnedFd) -> io::Result<Helper> {
         let dir = path::absolute(&self.settings.dir)?;
         create_directory(&dir)?;
-        if let Some(outdated) = Process::find(&dir) {
-            outdated.stop();
+        if let Some(outdated) = process::find(&dir) {
+            process::stop(&outdated);
         }
         Status { failure: None, ..self.status() }.write(&self.status);
         let Port { agent, mesh } = &self.port;
         let numbers = [agent.as_raw_fd(), mesh.as_raw_fd(), self.status.as_raw_fd(), device.as_raw_fd()];
-        let mut command = Command::new(&self.settings.exe);
-        command.arg0("covey").arg(SUBCOMMAND).arg(&dir).arg(serde_json::to_string(&numbers)?);
-        command.arg(serde_json::to_string(&self.settings.cpu)?).args(&self.settings.cgroups).env_clear();
+        let mut command = helper::command(&self.settings.exe, SUBCOMMAND);
+        command.arg(&dir).arg(serde_json::to_string(&numbers)?);
+        command.arg(serde_json::to_string(&self.settings.cpu)?).args(&self.settings.cgroups);
         // SAFETY: `fcntl` may be called between fork and exec.
         unsafe { command.pre_exec(move || numbers.into_iter().try_for_each(keep_open_on_exec)) };
-        // The parent closes both pipes when it is ready.
-        let output = command.output()?;
-        if !output.stderr.is_empty() {
-            return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()));
-        }
-        Process::find(&dir).ok_or_else(|| io::Error::other("it exited immediately"))
+        helper::launch(&mut command)?;
+        process::find(&dir).ok_or_else(|| LaunchError::Exited.into())
     }
 
     /// Writes the peers file, which a running mesh reads at once.
@@ -190,13 +186,13 @@ impl Mesh {
 
 /// The UDP address that the running mesh of this directory keeps open.
 pub fn held_address(dir: &Path) -> Option<SocketAddr> {
-    Descriptors::of(&Process::find(dir)?).ok()?.port.agent.local_addr().ok()
+    Descriptors::of(&process::find(dir)?).ok()?.port.agent.local_addr().ok()
 }
 
 /// Ends the processes of a directory and deletes it. The device disappears once no [`Mesh`] holds it either.
 pub fn stop(dir: &Path) {
-    if let Some(parent) = Process::find(dir) {
-        parent.stop();
+    if let Some(parent) = process::find(dir) {
+        process::stop(&parent);
     }
     // The directory may not exist, and the next agent overwrites whatever is left.
     let _ = fs::remove_dir_all(dir);

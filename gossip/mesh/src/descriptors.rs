@@ -10,8 +10,9 @@ use nix::{
     fcntl::{FcntlArg, fcntl},
     unistd::dup2,
 };
+use sys::helper::{self, Helper};
 
-use crate::{port::Port, process::Process};
+use crate::port::Port;
 
 /// The numbers that the agent's socket, the mesh's socket, the status and the device have in the parent. Agents of
 /// later versions look for them there.
@@ -26,7 +27,7 @@ pub(crate) struct Descriptors {
 
 impl Descriptors {
     /// Duplicates the descriptors of a running parent.
-    pub(crate) fn of(parent: &Process) -> io::Result<Descriptors> {
+    pub(crate) fn of(parent: &Helper) -> io::Result<Descriptors> {
         Descriptors::collect(|number| parent.duplicate(number))
     }
 
@@ -41,7 +42,7 @@ impl Descriptors {
             dup2(copy?, number)?;
         }
         // SAFETY: nothing owns these descriptors.
-        unsafe { libc::syscall(libc::SYS_close_range, FIRST_UNUSED, libc::c_uint::MAX, 0) };
+        unsafe { helper::close_descriptors_from(FIRST_UNUSED) };
         // SAFETY: each number was opened above, and is used once.
         Descriptors::collect(|number| Ok(unsafe { OwnedFd::from_raw_fd(number) }))
     }

@@ -3,9 +3,8 @@
 
 use std::{
     ffi::{CStr, OsString},
-    fs::{self, OpenOptions},
     io,
-    os::fd::{AsFd as _, AsRawFd as _, RawFd},
+    os::fd::{AsFd as _, RawFd},
     path::{Path, PathBuf},
     process::{self, ExitCode},
     time::{Duration, Instant},
@@ -21,8 +20,9 @@ use nix::{
         signalfd::{SfdFlags, SignalFd},
         wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid},
     },
-    unistd::{ForkResult, Pid, chdir, dup2, fork, getpid, getppid, setsid},
+    unistd::{ForkResult, Pid, chdir, fork, getpid, getppid},
 };
+use sys::helper::{self, Readiness, Side};
 
 use crate::{
     confine, descriptors::Descriptors, peers::PEERS_FILE, process::Lock, spare_cpu::NodeCpu, status::Status,
@@ -51,29 +51,17 @@ pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
         eprintln!("covey {SUBCOMMAND} is started by the agent");
         return ExitCode::from(2);
     };
-    // The agent waits for this process only; the parent itself is a child of init.
     // SAFETY: there is one thread.
-    let served = match unsafe { fork() } {
-        Ok(ForkResult::Parent { .. }) => Ok(()),
-        Ok(ForkResult::Child) => detach(args.map(PathBuf::from)).and_then(|()| serve(&dir, numbers, &cpu)),
-        Err(error) => Err(error.into()),
-    };
+    let detached = unsafe { helper::detach(PROCESS_NAME, args.map(PathBuf::from)) };
+    let served = detached.and_then(|side| match side {
+        Side::Launcher => Ok(()),
+        Side::Helper => serve(&dir, numbers, &cpu),
+    });
     served.inspect_err(|error| eprintln!("{error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-/// Detaches the process from the agent's session, working directory and cgroups.
-fn detach(cgroups: impl Iterator<Item = PathBuf>) -> io::Result<()> {
-    setsid()?;
-    chdir("/")?;
-    prctl::set_name(PROCESS_NAME)?;
-    for dir in cgroups {
-        // If a hierarchy refuses, the process stays in the agent's cgroup there.
-        let _ = fs::write(dir.join("cgroup.procs"), "0");
-    }
-    Ok(())
-}
-
 fn serve(dir: &Path, numbers: [RawFd; 4], cpu: &NodeCpu) -> io::Result<()> {
+    chdir("/")?;
     // SAFETY: this process has opened nothing that is still open.
     let descriptors = unsafe { Descriptors::inherit(numbers) }?;
     let awaited = Signal::SIGTERM | Signal::SIGCHLD;
@@ -82,7 +70,7 @@ fn serve(dir: &Path, numbers: [RawFd; 4], cpu: &NodeCpu) -> io::Result<()> {
     let changes = watch(dir)?;
     let lock = Lock::acquire(dir)?;
     confine::parent()?;
-    close_standard_streams()?;
+    Readiness::prepare()?.announce()?;
 
     let mut worker: Option<Child> = None;
     let mut next_start = Instant::now();
@@ -148,13 +136,6 @@ fn watch(dir: &Path) -> io::Result<Inotify> {
         changes.add_watch(above, AddWatchFlags::IN_MOVE_SELF)?;
     }
     Ok(changes)
-}
-
-/// Tells the agent that the parent is ready.
-fn close_standard_streams() -> io::Result<()> {
-    let null = OpenOptions::new().read(true).write(true).open("/dev/null")?;
-    (0..=2).try_for_each(|fd| dup2(null.as_raw_fd(), fd).map(drop))?;
-    Ok(())
 }
 
 /// Tells the agent why no worker is running.

@@ -9,23 +9,21 @@ use std::{
         unix::{
             fs::{DirBuilderExt as _, OpenOptionsExt as _},
             net::UnixStream,
-            process::CommandExt as _,
         },
     },
     path::{self, Path, PathBuf},
-    process::{Command, Stdio},
     time::Duration,
 };
 
 use mirror_core::{Stored, VerificationMode};
 use model::mirror::Progress;
 use nix::mount::{MntFlags, umount2};
+use sys::helper::{self, Helper};
 
 use crate::{
     DROP_UNFLUSHED_VARIABLE, SUBCOMMAND, disk,
     files::{self, Store},
-    lock::Process,
-    mark,
+    lock, mark,
     orders::{Call, End, Orders, Response, Role, Status},
 };
 
@@ -118,7 +116,7 @@ impl CopyDir {
 
     /// The pid of the process.
     pub fn pid(&self) -> Option<i32> {
-        Process::holder(&self.dir)
+        helper::holder(&File::open(self.dir.join(files::LOCK)).ok()?)
     }
 
     /// Starts the process, and returns when it is ready. `exe` is a covey binary. The process moves into `cgroups`,
@@ -126,21 +124,14 @@ impl CopyDir {
     pub fn start(&self, exe: &Path, role: Role, cgroups: &[PathBuf]) -> io::Result<Status> {
         self.require_no_process()?;
         self.detach();
-        let mut command = Command::new(exe);
-        command
-            .arg0("covey")
-            .arg(SUBCOMMAND)
-            .arg(self.dir.canonicalize()?)
-            .arg(serde_json::to_string(&role)?);
-        command.args(cgroups).env_clear().stdin(Stdio::null());
+        let mut command = helper::command(exe, SUBCOMMAND);
+        command.arg(self.dir.canonicalize()?).arg(serde_json::to_string(&role)?).args(cgroups);
         command.envs(env::var_os(DROP_UNFLUSHED_VARIABLE).map(|value| (DROP_UNFLUSHED_VARIABLE, value)));
-        // The process closes both pipes when it is ready.
-        let output = command.output()?;
-        if !output.stderr.is_empty() {
+        if let Err(error) = helper::launch(&mut command) {
             if !self.is_running() {
                 self.detach();
             }
-            return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()));
+            return Err(error.into());
         }
         self.status()
     }
@@ -171,14 +162,14 @@ impl CopyDir {
     /// Flushes and ends the process, if there is one. A primary first waits a few seconds until nothing has the served
     /// file open, so unmount the file system and close the loop device before. After an error the process still runs.
     pub fn stop(&self) -> io::Result<()> {
-        if let Some(process) = Process::find(&self.dir) {
+        if let Some(process) = Helper::find(&self.dir.join(files::LOCK)) {
             if let Err(error) = self.call(&Call::Stop, STOP_TIMEOUT)
                 && self.is_running()
                 && self.last_end().is_none()
             {
                 return Err(error);
             }
-            process.kill()?;
+            lock::kill(&process)?;
         }
         self.detach();
         Ok(())
@@ -187,10 +178,10 @@ impl CopyDir {
     /// Ends the process at once, if there is one, and detaches the served file. All waiting and later requests of
     /// the loop device fail. Call this also after a process has ended by itself.
     pub fn abort(&self) -> io::Result<()> {
-        if let Some(process) = Process::find(&self.dir) {
+        if let Some(process) = Helper::find(&self.dir.join(files::LOCK)) {
             // The call only records the reason, and the process does not respond.
             let _ = self.call(&Call::Abort, ABORT_TIMEOUT);
-            process.kill()?;
+            lock::kill(&process)?;
         }
         self.detach();
         Ok(())

@@ -4,9 +4,8 @@ use std::{
     convert::Infallible,
     env,
     ffi::{CStr, OsString},
-    fs::{self, File},
-    io,
-    os::{fd::AsRawFd as _, unix::net::UnixListener},
+    fs, io,
+    os::unix::net::UnixListener,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
@@ -15,14 +14,14 @@ use std::{
 };
 
 use mirror_core::{Primary, Secondary, StartError, Stored};
-use nix::{
-    sys::{
-        prctl,
-        stat::{Mode, umask},
-    },
-    unistd::{ForkResult, dup2, fork, setsid},
+use nix::sys::{
+    prctl,
+    stat::{Mode, umask},
 };
-use sys::sandbox::{Calls, Paths, Sandbox};
+use sys::{
+    helper::{self, Readiness, Side},
+    sandbox::{Calls, Paths, Sandbox},
+};
 
 use crate::{
     DROP_UNFLUSHED_VARIABLE, SUBCOMMAND,
@@ -48,13 +47,10 @@ pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
         eprintln!("covey {SUBCOMMAND} is started by the agent");
         return ExitCode::from(2);
     };
-    // The agent waits for this process only; the mirror itself is a child of init.
     // SAFETY: there is one thread.
-    let Err(end) = match unsafe { fork() } {
-        Ok(ForkResult::Parent { .. }) => return ExitCode::SUCCESS,
-        Ok(ForkResult::Child) => {
-            detach(args.map(PathBuf::from)).map_err(failed).and_then(|()| run(&dir, role))
-        }
+    let Err(end) = match unsafe { helper::detach(PROCESS_NAME, args.map(PathBuf::from)) } {
+        Ok(Side::Launcher) => return ExitCode::SUCCESS,
+        Ok(Side::Helper) => prepare().map_err(failed).and_then(|()| run(&dir, role)),
         Err(error) => Err(failed(error)),
     };
     eprintln!("{end}");
@@ -69,17 +65,11 @@ fn disk_failed(error: impl ToString) -> End {
     End::DiskError(error.to_string())
 }
 
-/// Detaches the process from the agent's descriptors, session and cgroups.
-fn detach(cgroups: impl Iterator<Item = PathBuf>) -> io::Result<()> {
+/// Drops the descriptors and settings that the process has inherited from the agent.
+fn prepare() -> io::Result<()> {
     // SAFETY: nothing in this process owns a descriptor but the standard three.
-    unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
-    setsid()?;
+    unsafe { helper::close_descriptors_from(3) };
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
-    prctl::set_name(PROCESS_NAME)?;
-    for dir in cgroups {
-        // If a hierarchy refuses, the process stays in the agent's cgroup there.
-        let _ = fs::write(dir.join("cgroup.procs"), "0");
-    }
     configure_memory()
 }
 
@@ -104,11 +94,10 @@ fn run(dir: &Path, role: Role) -> Result<Infallible, End> {
     let (storage, stored) = open(dir).map_err(disk_failed)?;
     let disk = storage.disk.clone();
     let listener = listen(dir).map_err(failed)?;
-    let null = File::options().read(true).write(true).open("/dev/null").map_err(failed)?;
+    let readiness = Readiness::prepare().map_err(failed)?;
     let copy = take_role(dir, role, storage, stored)?;
     exit::spawn_essential(move || watch(&disk)).map_err(failed)?;
-    // Closing the pipes tells the agent that the process is ready.
-    (0..=2).try_for_each(|fd| dup2(null.as_raw_fd(), fd).map(drop)).map_err(failed)?;
+    readiness.announce().map_err(failed)?;
     control::serve(&listener, &copy)
 }
 

@@ -1,8 +1,11 @@
 //! What covey needs from Linux beyond the standard library.
 //!
 //! [`os`] has small functions for files and system calls, [`pidfd`] refers to processes, and [`sandbox`] confines
-//! them. All calls block. This crate must not depend on any other crate of covey.
+//! them. [`helper`] starts, finds and stops the processes that outlive the agent.
+//!
+//! All calls block. This crate must not depend on any other crate of covey.
 
+pub mod helper;
 pub mod os;
 pub mod pidfd;
 pub mod sandbox;

@@ -1,6 +1,7 @@
 //! Small additions to the standard library that several crates need.
 
 use std::os::fd::{AsRawFd, FromRawFd as _, OwnedFd};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
@@ -24,6 +25,11 @@ pub fn tolerate<T>(errno: i32, result: io::Result<T>) -> io::Result<Option<T>> {
 /// Delete a file or a tree, without following links.
 pub fn remove_all(path: &Path) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+}
+
+/// Whether both describe the same inode.
+pub fn is_same_file(one: &fs::Metadata, other: &fs::Metadata) -> bool {
+    one.dev() == other.dev() && one.ino() == other.ino()
 }
 
 /// Returns the `/proc/self/fd` path of an open file, which no symbolic link can redirect.

@@ -3,7 +3,7 @@
 
 use std::{
     fs, io,
-    os::fd::{AsRawFd as _, OwnedFd},
+    os::fd::{AsRawFd as _, OwnedFd, RawFd},
 };
 
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,12 @@ pub fn open(pid: i32) -> io::Result<OwnedFd> {
         Some(libc::EINVAL | libc::ENOENT) => io::Error::from_raw_os_error(libc::ESRCH),
         _ => error,
     })
+}
+
+/// Duplicates one of the process's descriptors. Needs Linux 5.6.
+pub fn duplicate(process: &OwnedFd, number: RawFd) -> io::Result<OwnedFd> {
+    // SAFETY: `pidfd_getfd` takes no pointers, and returns a new descriptor.
+    unsafe { owned(libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), number, 0)) }
 }
 
 /// Frees the memory of a killed process immediately. The process would otherwise have to be scheduled first,

@@ -4,13 +4,14 @@ use std::{
     hash::{BuildHasher, RandomState},
     io::{self, IoSlice, IoSliceMut},
     net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket},
-    os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd},
+    os::fd::AsRawFd as _,
 };
 
 use nix::sys::socket::{
     Backlog, ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, listen, recvmsg, sendmsg, setsockopt,
     sockopt,
 };
+use sys::helper::Helper;
 
 use crate::answer::Transport;
 
@@ -55,20 +56,9 @@ impl Sockets {
         Ok(Sockets { udp, tcp })
     }
 
-    /// Takes over the sockets of the running process `pid`, so that queued queries are not lost. Requires
-    /// Linux 5.6.
-    pub(crate) fn take(pid: i32, [udp, tcp]: [i32; 2]) -> io::Result<Sockets> {
-        // SAFETY: plain system calls; the descriptors that they return are new and ours.
-        let owned = |result: libc::c_long| match i32::try_from(result) {
-            Ok(fd @ 0..) => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
-            _ => Err(io::Error::last_os_error()),
-        };
-        // SAFETY: `pidfd_open` takes no pointers, and returns a new descriptor.
-        let process = owned(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
-        // SAFETY: `pidfd_getfd` takes no pointers, and returns a new descriptor.
-        let take =
-            |fd: i32| owned(unsafe { libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), fd, 0) });
-        Ok(Sockets { udp: take(udp)?.into(), tcp: take(tcp)?.into() })
+    /// Takes over the sockets of a running responder, so that queued queries are not lost. Requires Linux 5.6.
+    pub(crate) fn take(old: &Helper, [udp, tcp]: [i32; 2]) -> io::Result<Sockets> {
+        Ok(Sockets { udp: old.duplicate(udp)?.into(), tcp: old.duplicate(tcp)?.into() })
     }
 
     /// Makes room for bursts of datagrams and connections.

@@ -7,7 +7,10 @@ use std::{
     os::fd::AsRawFd as _,
 };
 
-use sys::os::{done, owned, tolerate};
+use sys::{
+    os::{done, tolerate},
+    pidfd,
+};
 
 /// Calls `visit` with the peer and the socket of each connection that the process has accepted on one of `ports`.
 /// A process that has ended has no connections.
@@ -16,15 +19,13 @@ pub(super) fn visit_connections(
     ports: &[u16],
     mut visit: impl FnMut(IpAddr, &TcpStream),
 ) -> io::Result<()> {
-    let Some(process) = tolerate(libc::ESRCH, sys::pidfd::open(pid))? else { return Ok(()) };
+    let Some(process) = tolerate(libc::ESRCH, pidfd::open(pid))? else { return Ok(()) };
     let Some(entries) = tolerate(libc::ENOENT, fs::read_dir(format!("/proc/{pid}/fd")))? else {
         return Ok(());
     };
     for entry in entries.map_while(Result::ok) {
         let Ok(number) = entry.file_name().to_string_lossy().parse::<i32>() else { continue };
-        // SAFETY: `pidfd_getfd` takes no pointers, and returns a new descriptor.
-        let copy = unsafe { owned(libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), number, 0)) };
-        let socket = match copy {
+        let socket = match pidfd::duplicate(&process, number) {
             Ok(descriptor) => TcpStream::from(descriptor),
             Err(error) if matches!(error.raw_os_error(), Some(libc::EBADF | libc::ESRCH)) => continue,
             Err(error) => return Err(error),
