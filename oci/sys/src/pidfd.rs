@@ -6,28 +6,30 @@ use std::{
     os::fd::{AsRawFd as _, OwnedFd, RawFd},
 };
 
+use rustix::{
+    io::Errno,
+    process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open},
+};
 use serde::{Deserialize, Serialize};
 
-use crate::os::{done, owned, tolerate};
+use crate::os::{done, tolerate};
 
 /// Open a pidfd for `pid`. It polls as readable once the process has ended.
 ///
 /// # Errors
 /// `ESRCH` if no process has this pid.
 pub fn open(pid: i32) -> io::Result<OwnedFd> {
-    // SAFETY: a plain system call; the descriptor it returns is new and ours.
-    let opened = unsafe { owned(libc::syscall(libc::SYS_pidfd_open, pid, 0)) };
-    opened.map_err(|error| match error.raw_os_error() {
+    let pid = Pid::from_raw(pid.max(0)).ok_or(Errno::SRCH)?;
+    pidfd_open(pid, PidfdFlags::empty()).map_err(|error| match error {
         // Depending on its version, the kernel returns these for a process that is just being reaped, and for the id of a thread.
-        Some(libc::EINVAL | libc::ENOENT) => io::Error::from_raw_os_error(libc::ESRCH),
-        _ => error,
+        Errno::INVAL | Errno::NOENT => Errno::SRCH.into(),
+        other => other.into(),
     })
 }
 
 /// Duplicates one of the process's descriptors. Needs Linux 5.6.
 pub fn duplicate(process: &OwnedFd, number: RawFd) -> io::Result<OwnedFd> {
-    // SAFETY: `pidfd_getfd` takes no pointers, and returns a new descriptor.
-    unsafe { owned(libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), number, 0)) }
+    Ok(pidfd_getfd(process, number, PidfdGetfdFlags::empty())?)
 }
 
 /// Frees the memory of a killed process immediately. The process would otherwise have to be scheduled first,

@@ -12,44 +12,34 @@ use std::{
 };
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use rustix::mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags};
 use sys::os::{done, owned};
 
 /// The directory argument for calls that are given an absolute path.
-// SAFETY: AT_FDCWD is a constant that the calls accept, not a descriptor that could be closed.
-pub(super) const CWD: BorrowedFd<'static> = unsafe { BorrowedFd::borrow_raw(libc::AT_FDCWD) };
-
-// From linux/mount.h.
-const FSCONFIG_SET_FLAG: u32 = 0;
-const FSCONFIG_SET_STRING: u32 = 1;
-const FSCONFIG_CMD_CREATE: u32 = 6;
+pub(super) use rustix::fs::CWD;
 
 /// The configuration of a new file system.
 pub(super) struct FsContext(OwnedFd);
 
 impl FsContext {
     pub(super) fn open(kind: &CStr) -> io::Result<Self> {
-        // SAFETY: `kind` is NUL-terminated, and the returned descriptor has no other owner.
-        unsafe { owned(libc::syscall(libc::SYS_fsopen, kind.as_ptr(), libc::FSOPEN_CLOEXEC)) }.map(Self)
+        Ok(Self(mount::fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?))
     }
 
     pub(super) fn set_string(&self, key: &str, value: &str) -> io::Result<()> {
-        self.configure(FSCONFIG_SET_STRING, Some(&CString::new(key)?), Some(&CString::new(value)?))
+        Ok(mount::fsconfig_set_string(&self.0, key, value)?)
     }
 
     pub(super) fn set_flag(&self, key: &str) -> io::Result<()> {
-        self.configure(FSCONFIG_SET_FLAG, Some(&CString::new(key)?), None)
+        Ok(mount::fsconfig_set_flag(&self.0, key)?)
     }
 
     pub(super) fn create(&self) -> io::Result<()> {
-        self.configure(FSCONFIG_CMD_CREATE, None, None)
+        Ok(mount::fsconfig_create(&self.0)?)
     }
 
     pub(super) fn mount_nodev(&self) -> io::Result<OwnedFd> {
-        let fd = self.0.as_raw_fd();
-        // SAFETY: the call takes no pointers, and the returned descriptor has no other owner.
-        unsafe {
-            owned(libc::syscall(libc::SYS_fsmount, fd, libc::FSMOUNT_CLOEXEC, libc::MOUNT_ATTR_NODEV as u32))
-        }
+        Ok(mount::fsmount(&self.0, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::MOUNT_ATTR_NODEV)?)
     }
 
     /// The kernel's messages about the last failure, as a suffix for a message.
@@ -65,15 +55,6 @@ impl FsContext {
         }
         if lines.is_empty() { String::new() } else { format!(" ({})", lines.join("; ")) }
     }
-
-    fn configure(&self, command: u32, key: Option<&CStr>, value: Option<&CStr>) -> io::Result<()> {
-        let pointer = |text: Option<&CStr>| text.map_or(std::ptr::null(), CStr::as_ptr);
-        let fd = self.0.as_raw_fd();
-        let key = pointer(key);
-        let value = pointer(value);
-        // SAFETY: each pointer is null or points to a NUL-terminated string.
-        done(unsafe { libc::syscall(libc::SYS_fsconfig, fd, command, key, value, 0) })
-    }
 }
 
 /// Open a directory with O_PATH.
@@ -86,7 +67,7 @@ pub(super) fn open_path(dir: BorrowedFd<'_>, path: &Path) -> io::Result<OwnedFd>
 
 /// Clone the mount of `path`, detached and with `path` as its root.
 pub(super) fn clone_mount(path: &Path) -> io::Result<OwnedFd> {
-    open_tree(CWD, path, 0)
+    open_tree(CWD, path, OpenTreeFlags::empty())
 }
 
 /// Like `clone_mount`, but includes all mounts below `path`. Fails with `ELOOP` if the path contains a
@@ -96,14 +77,12 @@ pub(super) fn clone_mounts(path: &Path) -> io::Result<OwnedFd> {
         OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
     // SAFETY: the descriptor is new and has no other owner.
     let found = unsafe { owned(openat2(libc::AT_FDCWD, path, how)?) }?;
-    open_tree(found.as_fd(), Path::new(""), libc::AT_RECURSIVE | libc::AT_EMPTY_PATH)
+    open_tree(found.as_fd(), Path::new(""), OpenTreeFlags::AT_RECURSIVE | OpenTreeFlags::AT_EMPTY_PATH)
 }
 
-fn open_tree(dir: BorrowedFd<'_>, path: &Path, more: i32) -> io::Result<OwnedFd> {
-    let path = c_path(path)?;
-    let flags = libc::OPEN_TREE_CLONE | (libc::O_CLOEXEC | more) as u32;
-    // SAFETY: `path` is NUL-terminated, and the returned descriptor has no other owner.
-    unsafe { owned(libc::syscall(libc::SYS_open_tree, dir.as_raw_fd(), path.as_ptr(), flags)) }
+fn open_tree(dir: BorrowedFd<'_>, path: &Path, more: OpenTreeFlags) -> io::Result<OwnedFd> {
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | more;
+    Ok(mount::open_tree(dir, path, flags)?)
 }
 
 /// Apply the id mapping of a user namespace to a detached mount.
@@ -137,13 +116,8 @@ pub(super) fn attach(mount: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
 
 /// Attaches a detached mount to `target`, relative to `dir`. An empty `target` means `dir` itself.
 pub(super) fn attach_at(mount: BorrowedFd<'_>, dir: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
-    let fd = mount.as_raw_fd();
-    let dir = dir.as_raw_fd();
-    let target = c_path(target)?;
-    let empty = c"".as_ptr();
-    let flags = libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH;
-    // SAFETY: both paths are NUL-terminated.
-    done(unsafe { libc::syscall(libc::SYS_move_mount, fd, empty, dir, target.as_ptr(), flags) })
+    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
+    Ok(mount::move_mount(mount, c"", dir, target, flags)?)
 }
 
 fn c_path(path: &Path) -> io::Result<CString> {

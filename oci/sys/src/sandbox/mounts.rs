@@ -7,28 +7,32 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
-    ffi::{CStr, CString},
+    ffi::CStr,
     fs::{self, File},
     io,
     os::{
-        fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd},
-        unix::{ffi::OsStrExt as _, fs::symlink},
+        fd::{AsRawFd as _, OwnedFd, RawFd},
+        unix::fs::symlink,
     },
     path::{Path, PathBuf},
     ptr,
 };
 
-use libc::{c_long, c_uint};
+use libc::c_uint;
+use rustix::{
+    fs::CWD,
+    mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree},
+    process::pivot_root,
+};
 
 use super::files::{Paths, RANDOM_DEVICES};
+use crate::os::{done, if_found};
 
 /// The only part of `/proc` that stays visible.
 const OWN_DESCRIPTORS: &str = "/proc/self/fd";
 /// The kernel follows no more links in one path.
 const MAX_LINK_DEPTH: u32 = 40;
 
-const OPEN_TREE_CLONE: c_uint = 1;
-const MOVE_MOUNT_F_EMPTY_PATH: c_uint = 4;
 const MOUNT_ATTR_RDONLY: u64 = 1;
 const AT_EMPTY_PATH: c_uint = 0x1000;
 const AT_RECURSIVE: c_uint = 0x8000;
@@ -62,7 +66,7 @@ impl Layout {
     fn add(&mut self, path: &Path, mode: Mode) -> io::Result<()> {
         // Looking at the path as it was given triggers an automount.
         let Ok(real) = path.metadata().and_then(|_| path.canonicalize()) else { return Ok(()) };
-        if if_present(self.add_route(&Path::new("/").join(path), MAX_LINK_DEPTH))?.is_some() {
+        if if_found(self.add_route(&Path::new("/").join(path), MAX_LINK_DEPTH))?.is_some() {
             self.mounts.insert(real, mode);
         }
         Ok(())
@@ -94,7 +98,7 @@ impl Layout {
         for (path, mode) in &self.mounts {
             let above = path.ancestors().skip(1).filter_map(|ancestor| self.mounts.get(ancestor)).max();
             if above < Some(mode)
-                && let Some(copy) = if_present(copy_mount(path, *mode))?
+                && let Some(copy) = if_found(copy_mount(path, *mode))?
             {
                 copies.insert(path.clone(), copy);
             }
@@ -140,13 +144,14 @@ impl Paths<'_> {
         for path in self.writable {
             layout.add(path, Mode::Writable)?;
         }
+        // A path can disappear at any step, for example the cgroup of a task that ends.
         // A slow file system can block this step, so it runs before the process has a copy of all the node's mounts.
         let copies = layout.copy_mounts()?;
         enter_empty_root()?;
         layout.create()?;
         set_mode(libc::AT_FDCWD, c"/", Mode::ReadOnly)?;
         for (path, copy) in &copies {
-            if_present(attach(copy, path))?;
+            if_found(attach(copy, path))?;
         }
         Ok(())
     }
@@ -160,28 +165,11 @@ pub(crate) fn is_supported() -> io::Result<bool> {
     Ok(held.contains(&caps::Capability::CAP_SYS_ADMIN) && !is_unknown)
 }
 
-/// A path can disappear at any step, for example the cgroup of a task that ends.
-fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
-    }
-}
-
-fn checked(result: impl Into<c_long>) -> io::Result<c_long> {
-    let result: c_long = result.into();
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
-}
-
 /// Returns a detached copy of the mounts at and below `path`.
 fn copy_mount(path: &Path, mode: Mode) -> io::Result<OwnedFd> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    let flags = OPEN_TREE_CLONE | AT_RECURSIVE | libc::O_CLOEXEC as c_uint;
-    // SAFETY: the path is a C string.
-    let descriptor =
-        checked(unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) })?;
-    // SAFETY: the descriptor is new, so nothing else owns it.
-    let copy = unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) };
+    let flags =
+        OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::AT_RECURSIVE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let copy = open_tree(CWD, path, flags)?;
     set_mode(copy.as_raw_fd(), c"", mode)?;
     Ok(copy)
 }
@@ -196,33 +184,25 @@ fn set_mode(dir: RawFd, path: &CStr, mode: Mode) -> io::Result<()> {
     let result = unsafe {
         libc::syscall(libc::SYS_mount_setattr, dir, path.as_ptr(), flags, &raw const attributes, size)
     };
-    checked(result).map(drop)
+    done(result)
 }
 
 fn attach(copy: &OwnedFd, path: &Path) -> io::Result<()> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    let from = copy.as_raw_fd();
-    let flags = MOVE_MOUNT_F_EMPTY_PATH;
-    // SAFETY: both paths are C strings.
-    let result = unsafe {
-        libc::syscall(libc::SYS_move_mount, from, c"".as_ptr(), libc::AT_FDCWD, path.as_ptr(), flags)
-    };
-    checked(result).map(drop)
+    Ok(move_mount(copy, c"", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
 }
 
 /// Enters a new mount namespace whose only mount is an empty tmpfs.
 fn enter_empty_root() -> io::Result<()> {
     // SAFETY: the call takes no pointers.
-    checked(unsafe { libc::unshare(libc::CLONE_NEWNS) })?;
+    done(unsafe { libc::unshare(libc::CLONE_NEWNS) })?;
     set_mode(libc::AT_FDCWD, c"/", Mode::Writable)?;
     // Any directory would do as the temporary mount point, and every node has `/proc`.
     // SAFETY: the arguments are C strings, and tmpfs needs no options.
-    checked(unsafe { libc::mount(c"tmpfs".as_ptr(), c"/proc".as_ptr(), c"tmpfs".as_ptr(), 0, ptr::null()) })?;
+    done(unsafe { libc::mount(c"tmpfs".as_ptr(), c"/proc".as_ptr(), c"tmpfs".as_ptr(), 0, ptr::null()) })?;
     env::set_current_dir("/proc")?;
-    // SAFETY: both paths are C strings.
-    checked(unsafe { libc::syscall(libc::SYS_pivot_root, c".".as_ptr(), c".".as_ptr()) })?;
+    pivot_root(c".", c".")?;
     // The old root now lies on top of the new root.
     // SAFETY: the path is a C string.
-    checked(unsafe { libc::umount2(c".".as_ptr(), libc::MNT_DETACH) })?;
+    done(unsafe { libc::umount2(c".".as_ptr(), libc::MNT_DETACH) })?;
     env::set_current_dir("/")
 }
