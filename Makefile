@@ -10,7 +10,7 @@ TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 QUICK      := $(TARGET_DIR)/$(TRIPLE)/debug
 BUILT      := $(TARGET_DIR)/$(TRIPLE)/release
 COVEY      := $(CURDIR)/target/release/covey
-PROGRAMS   := covey covey-lab
+PROGRAMS   := covey covey-lab covey-hello
 # Tools that test-vms/scripts/needs has installed.
 CACHE      := $(or $(COVEY_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/covey)
 export COVEY_CACHE := $(CACHE)
@@ -62,7 +62,7 @@ BENCHES := submit idle logs history render nomad-1 nomad-5 nomad-faults kubernet
 
 build:
 	$(needs) build
-	cargo build --release --locked --package covey --package test-vms $(PROGRAMS:%=--bin %)
+	cargo build --release --locked --package covey --package covey-hello --package test-vms $(PROGRAMS:%=--bin %)
 	@mkdir -p $(dir $(COVEY))
 # Copies instead of links, because installed programs are copies too: the page cache holds a copied file in larger folios than
 # a linker's output, and the kernel maps those faster. This makes the start of a container 10 % cheaper.
@@ -116,12 +116,12 @@ test-deb: deb
 test-programs:
 	$(needs) test
 	$(needs) build
-	cargo build --locked --workspace --tests --example shim --example responder --example mesh_process --example mirror_process --example hello
+	cargo build --locked --workspace --tests --example shim --example responder --example mesh_process --example mirror_process
 
 # Nothing follows the test runner's summary, which scripts read.
 test: test-programs
 	@$(SKIPPED)
-	@COVEY_HELLO=$(QUICK)/examples/hello $(NEXTEST) --tests
+	@COVEY_HELLO=$(QUICK)/covey-hello $(NEXTEST) --tests
 
 # The tests that are marked as slow, with the optimised binary. NAME selects some of them.
 test-slow: build test-programs
@@ -131,7 +131,7 @@ test-slow: build test-programs
 
 # The container tests, in a virtual machine that has only cgroup v2.
 test-cgroup-v2: build test-programs
-	@COVEY=$(COVEY) COVEY_HELLO=$(QUICK)/examples/hello test-vms/scripts/on-cgroup-v2 $(NAME)
+	@COVEY=$(COVEY) COVEY_HELLO=$(QUICK)/covey-hello test-vms/scripts/on-cgroup-v2 $(NAME)
 
 # The end-to-end tests of `make test`, with emulated virtual machines instead of namespaces as hosts. Each takes minutes.
 # Distant hosts are always namespaces, and `make test-slow` runs their tests.
@@ -188,7 +188,7 @@ recording: build
 # BINARY=target/dist/covey-amd64 measures the binary of the package. The table of docs/performance.md is saved in target/bench.md.
 bench: build
 	$(needs) bench
-	@cargo build --release --locked --workspace --bin covey-bench --bin covey-lab --example cycles --example planner --example many_agents --example history_week --example scaling_day
+	@cargo build --release --locked --workspace --bin covey-bench --bin covey-lab --bin covey-hello --example cycles --example planner --example many_agents --example history_week --example scaling_day
 	@$(AS_ROOT) env COVEY=$(or $(abspath $(BINARY)),$(COVEY)) $(BUILT)/covey-bench --output target/bench.md $(NAME) $(if $(COUNT),--count $(COUNT))
 
 # Like the benchmarks, this looks for the traces in shared/data, here and in each directory above.

@@ -1,233 +1,119 @@
-//! `hello`, the HTTP test server in the image `hello:1`.
+//! `hello`, the web server in the image `hello:1`, with which a user can try covey without a registry. It is the
+//! `covey` binary under another name.
 //!
-//! Tests, benchmarks and demos run it in containers. It serves requests and shuts down gracefully. On
-//! request, it consumes CPU, memory and disk, fails health checks or writes logs. It is the `covey` binary
-//! under another name, so no second program has to be built or embedded.
-//!
-//! `make bench` uses it to measure container startup, so it starts quickly and stays single-threaded until a
-//! request needs more threads.
+//! Tests and benchmarks replace it with `test-vms/hello`, which can also misbehave on request. That program must
+//! keep the options and routes of this one.
 
-mod antagonist;
-mod args;
-mod routes;
+use std::{
+    env, io,
+    net::{AddrParseError, Ipv4Addr, SocketAddr},
+    process::{self, ExitCode},
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
-use std::env;
-use std::io::Write;
-use std::net::SocketAddr;
-use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use axum::{Router, routing::any};
+use clap::Parser;
+use tokio::{
+    net::TcpListener,
+    signal::unix::{SignalKind, signal},
+    time::sleep,
+};
 
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
+const DEFAULT_PORT: u16 = 8080;
 
-use args::{Args, Broken};
-use routes::State;
+/// The number of requests for `/`.
+static GREETINGS: AtomicU64 = AtomicU64::new(0);
 
-/// How long `/exit` waits for other open requests. SIGTERM waits for them without a limit.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// During shutdown, an accepted connection has this long to send its first request. Go's `net/http` allows 5
-/// s.
-const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Why the server exits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ending {
-    /// SIGTERM or SIGINT. The server finishes its open requests and exits with code 0.
-    Signal(&'static str),
-    /// `/exit?code=N`.
-    Code(u8),
+/// A small web server that responds to /, /healthz and /metrics
+#[derive(Parser)]
+#[command(name = "hello")]
+struct Args {
+    /// The address to listen on. By default, the port is $PORT_http, or else 8080
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_address)]
+    listen: Option<SocketAddr>,
+    /// Exit successfully after this time, as a batch task does
+    #[arg(long, value_name = "MILLISECONDS")]
+    exit_after: Option<u64>,
 }
 
-/// Runs the server until SIGTERM, SIGINT or `/exit`. Exits with 2 for invalid arguments, and with 1 if it
-/// could not start.
+/// `:PORT` stands for all IPv4 addresses. Host names are not resolved, because the container may have no resolver.
+fn parse_address(text: &str) -> Result<SocketAddr, AddrParseError> {
+    match text.strip_prefix(':') {
+        Some(port) => format!("{}:{port}", Ipv4Addr::UNSPECIFIED).parse(),
+        None => text.replacen("localhost", "127.0.0.1", 1).parse(),
+    }
+}
+
+impl Args {
+    fn address(&self) -> SocketAddr {
+        let port = env::var("PORT_http").ok().and_then(|port| port.parse::<u16>().ok());
+        match (self.listen, port) {
+            (Some(address), _) => address,
+            (None, Some(port)) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)),
+            // Batch tasks that share the node's network must not compete for a port.
+            (None, None) if self.exit_after.is_some() => SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            (None, None) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, DEFAULT_PORT)),
+        }
+    }
+}
+
+/// Runs the server until SIGTERM or SIGINT, and finishes the open requests.
 pub(crate) fn main() -> ExitCode {
-    if env::args().nth(1).as_deref() == Some(antagonist::FORK_BOMB) {
-        antagonist::fork_bomb();
-    }
-    let args = match Args::parse(env::args().skip(1), env::var("PORT_http").ok()) {
-        Ok(args) => args,
-        Err(why) => {
-            eprintln!(
-                "hello: {why}\nusage: hello [--listen [ADDRESS]:PORT] [--listen-after MILLIS] [--tick MILLIS] \
-                 [--exit-after MILLIS] [--broken errors|fail|hang|exit]"
-            );
-            return ExitCode::from(2);
-        }
-    };
-    run_event_loop(args).unwrap_or_else(|why| {
-        eprintln!("hello: {why}");
-        ExitCode::FAILURE
-    })
-}
-
-fn run_event_loop(args: Args) -> Result<ExitCode, String> {
-    if args.broken == Some(Broken::Exit) {
-        return Err("exiting with 1, because of --broken exit".into());
-    }
+    let args = Args::parse();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|why| format!("cannot start the event loop: {why}"))?;
-    let code = runtime.block_on(run(args));
-    // Does not wait for threads that use CPU, or block in a write.
-    runtime.shutdown_background();
-    code
+    if let Err(error) = runtime.and_then(|runtime| runtime.block_on(serve(&args))) {
+        eprintln!("hello: cannot listen on {}: {error}", args.address());
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
 }
 
-async fn run(args: Args) -> Result<ExitCode, String> {
-    let (end, ending) = watch::channel(None);
-    // The handlers are installed before the first line is printed: the kernel drops an unhandled SIGTERM to pid 1.
-    for (kind, name) in [(SignalKind::terminate(), "SIGTERM"), (SignalKind::interrupt(), "SIGINT")] {
-        let mut signals = signal(kind).map_err(|why| format!("cannot handle {name}: {why}"))?;
-        let end = end.clone();
-        tokio::spawn(async move {
-            signals.recv().await;
-            end.send_replace(Some(Ending::Signal(name)));
-        });
-    }
-    if let Some(delay) = args.listen_after {
-        tokio::time::sleep(delay).await;
-    }
-    let listener = TcpListener::bind(args.listen).await;
-    let listener = listener.map_err(|why| format!("cannot listen on {}: {why}", args.listen))?;
-    say(&started(args.listen));
-    let state = Arc::new(State::new(end.clone(), args.broken));
-    if let Some(life) = args.exit_after {
-        tokio::spawn(async move {
-            tokio::time::sleep(life).await;
-            say(&format!("hello: done after {} ms", life.as_millis()));
-            end.send_replace(Some(Ending::Code(0)));
-        });
-    }
-    if let Some(period) = args.tick {
-        tokio::spawn(tick(state.clone(), period));
-    }
-    match serve(listener, state.clone(), ending).await {
-        Ending::Code(code) => Ok(ExitCode::from(code)),
-        Ending::Signal(name) => {
-            say(&format!("hello: ended by {name} after {} requests, none left open", state.requests()));
-            Ok(ExitCode::SUCCESS)
-        }
-    }
-}
-
-/// Accepts connections until the server has to exit, then waits for the open requests.
-async fn serve(
-    listener: TcpListener,
-    state: Arc<State>,
-    mut ending: watch::Receiver<Option<Ending>>,
-) -> Ending {
-    let mut connections = JoinSet::new();
-    let why = loop {
-        tokio::select! {
-            changed = ending.changed() => match (*ending.borrow_and_update(), changed) {
-                (Some(why), _) => break why,
-                (None, Ok(())) => {}
-                (None, Err(_)) => break Ending::Code(0),
-            },
-            accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => {
-                    // Best effort. Without this, Nagle's algorithm delays a response that takes two writes by
-                    // 40 ms.
-                    let _ = stream.set_nodelay(true);
-                    connections.spawn(connection(stream, state.clone(), ending.clone()));
-                }
-                // Probably out of file descriptors: a later attempt may succeed.
-                Err(why) => {
-                    eprintln!("hello: cannot accept a connection: {why}");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                }
-            },
-            Some(_) = connections.join_next() => {}
-        }
-    };
-    drop(listener);
-    let finished = async { while connections.join_next().await.is_some() {} };
-    match why {
-        Ending::Signal(name) => {
-            let open = state.open.load(Ordering::Relaxed);
-            say(&format!("hello: {name}: {open} requests open, accepting no more"));
-            finished.await;
-        }
-        Ending::Code(_) => drop(tokio::time::timeout(EXIT_TIMEOUT, finished).await),
-    }
-    why
-}
-
-async fn connection(
-    stream: tokio::net::TcpStream,
-    state: Arc<State>,
-    mut ending: watch::Receiver<Option<Ending>>,
-) {
-    let mut first = [0];
-    let too_late = async {
-        // A closed channel also means that the server is exiting.
-        let _ = ending.wait_for(Option::is_some).await;
-        tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
-    };
-    tokio::select! {
-        biased;
-        // If the connection has failed, hyper notices that below.
-        _ = stream.peek(&mut first) => {}
-        () = too_late => return,
-    }
-    let io = TokioIo::new(stream);
-    let service = service_fn(move |request| routes::answer(state.clone(), request));
-    let mut connection =
-        std::pin::pin!(http1::Builder::new().timer(TokioTimer::new()).serve_connection(io, service));
-    // An error means that the client has disconnected.
-    tokio::select! {
-        // Read a request that has already arrived first, because hyper immediately closes an idle connection
-        // on shutdown.
-        biased;
-        // The connection is over, with or without an error.
-        _ = connection.as_mut() => return,
-        // A closed channel also means that the server is exiting.
-        _ = ending.wait_for(Option::is_some) => {}
-    }
-    connection.as_mut().graceful_shutdown();
-    // An error means that the client has disconnected.
-    let _ = connection.await;
-}
-
-/// Prints a numbered line each `period`, so that a reader can detect lost ones.
-async fn tick(state: Arc<State>, period: Duration) {
-    let mut timer = tokio::time::interval(period);
-    timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    for number in 1u64.. {
-        timer.tick().await;
-        let state = state.clone();
-        // A full pipe blocks the write, so keep it off the thread that serves requests. A lost line shows as
-        // a gap in the numbers.
-        let _ = tokio::task::spawn_blocking(move || state.write_line(&format!("tick {number}"))).await;
-    }
-}
-
-fn started(listen: SocketAddr) -> String {
+async fn serve(args: &Args) -> io::Result<()> {
+    // The handlers come first, because the kernel drops a signal that pid 1 does not handle.
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let listener = TcpListener::bind(args.address()).await?;
+    let address = listener.local_addr()?;
     let [owner, job, index, generation] =
         ["COVEY_OWNER", "COVEY_JOB", "COVEY_INDEX", "COVEY_GENERATION"].map(variable);
-    let pid = std::process::id();
-    format!(
-        "hello: started job={owner}/{job} index={index} generation={generation} listen={listen} pid={pid}"
-    )
+    let pid = process::id();
+    println!(
+        "hello: started job={owner}/{job} index={index} generation={generation} listen={address} pid={pid}"
+    );
+
+    let lifetime = args.exit_after.map_or(Duration::MAX, Duration::from_millis);
+    let ended = async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+            () = sleep(lifetime) => {}
+        }
+    };
+    let routes: Router = Router::new()
+        .route("/", any(greeting))
+        .route("/healthz", any(health))
+        .route("/metrics", any(metrics));
+    axum::serve(listener, routes).with_graceful_shutdown(ended).await
+}
+
+async fn greeting() -> String {
+    GREETINGS.fetch_add(1, Ordering::Relaxed);
+    let [job, index, node] = ["COVEY_JOB", "COVEY_INDEX", "COVEY_NODE"].map(variable);
+    let greeting = env::var("GREETING").unwrap_or_else(|_| "hello".to_owned());
+    format!("{greeting} from {job}/{index} on {node}\n")
+}
+
+async fn health() -> &'static str {
+    "ok\n"
+}
+
+/// Returns one counter in the Prometheus text format, for the examples of monitoring.
+async fn metrics() -> String {
+    let count = GREETINGS.load(Ordering::Relaxed);
+    format!("# TYPE http_requests_total counter\nhttp_requests_total{{code=\"200\"}} {count}\n")
 }
 
 fn variable(name: &str) -> String {
     env::var(name).unwrap_or_else(|_| "-".to_owned())
 }
-
-/// Writes a line to stdout. Errors are ignored: the server also runs with a closed stdout.
-fn say(line: &str) {
-    let mut out = std::io::stdout().lock();
-    // There is nowhere to report a failure to.
-    let _ = out.write_all(format!("{line}\n").as_bytes()).and_then(|()| out.flush());
-}
-
-#[cfg(test)]
-mod tests;

@@ -1,5 +1,5 @@
 //! The `covey` binary. It is the command-line client, the agent, the containers' shim and supervisor, the tasks'
-//! DNS responder, the mesh, the mirror, and (under the name `hello`) the test server of the image `hello:1`.
+//! DNS responder, the mesh, the mirror, and (under the name `hello`) the web server of the image `hello:1`.
 
 use std::{env, ffi::OsStr, path::Path, process::ExitCode};
 

@@ -39,6 +39,15 @@ pub fn lab() -> Result<PathBuf> {
     path.canonicalize().map_err(Error::file("find", &path))
 }
 
+/// Returns the lab's program for the image `hello:1`, which cargo built alongside the running program.
+///
+/// # Errors
+/// Fails if it has not been built.
+pub fn hello() -> Result<PathBuf> {
+    let path = build_directory()?.join("covey-hello");
+    path.canonicalize().map_err(Error::file("find", &path))
+}
+
 /// The directory in which cargo puts the programs of this profile. Test programs are in its subdirectory `deps`.
 fn build_directory() -> Result<PathBuf> {
     let mut path = env::current_exe().map_err(Error::file("find", "the running program"))?;

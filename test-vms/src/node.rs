@@ -158,6 +158,7 @@ impl Node {
         let mut agent = self.cgroups.command(&self.covey);
         agent.args(["agent", "--cell", "test", "--listen", "127.0.0.1:0", "--data"]).arg(self.data());
         agent.arg("--socket").arg(self.socket()).args(&self.args);
+        agent.env("COVEY_HELLO", binary::hello()?);
         let spawned = log_to(&mut agent, &self.log_path())?.spawn();
         self.agent = Some(KillOnDrop(spawned.map_err(Error::context("run covey agent"))?));
         Ok(())

@@ -29,7 +29,7 @@ echo 512M > $slice/covey.service/memory.max
 # An I/O scheduler that supports weights.
 echo bfq > /sys/block/vda/queue/scheduler
 
-[ ! -e /small-hello ] || export COVEY_HELLO=/small-hello
+export COVEY_HELLO=/covey-hello
 export COVEY_SOCKET=/run/covey/agent.sock
 (echo 0 > $slice/covey.service/cgroup.procs; exec covey dev >/tmp/agent.log 2>&1) &
 agent=$!
@@ -129,10 +129,7 @@ fn run_in_machine(scripts: &[&str]) -> BTreeMap<String, String> {
     let script = [&[BEGIN], scripts].concat().concat();
     let vm = MODULES.into_iter().fold(Vm::new(), Vm::module);
     let vm = vm.file(binary::covey().unwrap(), "/usr/bin/covey").script(&script);
-    let vm = match std::env::var_os("COVEY_HELLO") {
-        Some(hello) => vm.file(hello, "/small-hello"),
-        None => vm,
-    };
+    let vm = vm.file(binary::hello().unwrap(), "/covey-hello");
     let output = vm.run(TIMEOUT).unwrap();
     println!("{}\n(took {:?})", output.text, output.took);
     assert_eq!(output.status, 0, "{}\n{}", output.text, output.console);

@@ -55,8 +55,8 @@ use super::{
 };
 use crate::config::Config;
 
-/// Selects a program for the `hello:1` image other than the agent's own binary. `make test` sets it, because
-/// copying the large unoptimised binary into each agent's image would take a third of the test time.
+/// Selects a program for the `hello:1` image other than the agent's own binary. Tests and the lab set it to
+/// `test-vms/hello`, which misbehaves on request.
 const HELLO_VARIABLE: &str = "COVEY_HELLO";
 
 /// The name prefix of the network links to containers.

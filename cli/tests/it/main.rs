@@ -11,6 +11,7 @@ mod bad_input;
 mod cell;
 mod earlier_major;
 mod freeze;
+mod hello;
 mod http;
 mod identity;
 mod jobs;

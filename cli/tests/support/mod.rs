@@ -31,6 +31,8 @@ pub(crate) fn command(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(binary());
     command.args(args).env("COVEY_SOCKET", dir.join("agent.sock")).stdin(Stdio::null());
     command.env("XDG_CONFIG_HOME", dir.join("config"));
+    // An agent puts the lab's program into the image `hello:1`.
+    command.env("COVEY_HELLO", Path::new(env!("CARGO_BIN_EXE_covey")).with_file_name("covey-hello"));
     command
 }
 

@@ -38,6 +38,9 @@ impl RunningHost {
         agent.args(["agent", "--data"]).arg(self.data()).args(["--name", &self.name, "--socket", SOCKET]);
         agent.args(args);
         agent.envs(UNIT.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('=')));
+        if self.hello().exists() {
+            agent.env("COVEY_HELLO", self.hello());
+        }
         // Lines of `NAME=value`, as in the `EnvironmentFile` of a unit.
         let environment = fs::read_to_string(self.dir.join("agent.env")).unwrap_or_default();
         agent.envs(environment.lines().filter_map(|line| line.split_once('=')));

@@ -138,6 +138,20 @@ impl RunningHost {
         self.dir.join("bin/covey")
     }
 
+    /// Gives the host the lab's `hello`, if that has been built. Otherwise `hello:1` has the product's program.
+    pub(super) fn install_hello(&self) -> Result<()> {
+        let Ok(program) = crate::binary::hello() else { return Ok(()) };
+        let link = self.hello();
+        // There is usually no link yet.
+        let _ = fs::remove_file(&link);
+        std::os::unix::fs::symlink(program, &link).map_err(Error::file("create", &link))
+    }
+
+    /// The program of this host's image `hello:1`.
+    pub(super) fn hello(&self) -> PathBuf {
+        self.dir.join("bin/covey-hello")
+    }
+
     /// A command on this host, in the cgroup for commands.
     pub(super) fn command(&self, program: &str) -> Result<Command> {
         self.command_in(program, Some(EXEC_CGROUP))

@@ -150,6 +150,7 @@ impl Lab {
             // A host keeps the binary that it was given with `start --binary`.
             if !machine.covey().exists() {
                 machine.install_covey(&seen.binary)?;
+                machine.install_hello()?;
             }
             network.connect(name, host, &machine.namespaces)?;
             if matches!(host.uplink, Uplink::Nat(_)) {

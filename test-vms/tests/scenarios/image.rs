@@ -176,14 +176,13 @@ fn nodes(item: &Value) -> Vec<String> {
     item["nodes"].as_array().unwrap().iter().map(|node| node.as_str().unwrap().to_owned()).collect()
 }
 
-/// Creates an OCI layout with one layer that contains `hello`: the small build if there is one, or else the tested binary.
+/// Creates an OCI layout with one layer that contains the lab's `hello`.
 fn image(cell: &Cell) -> String {
     let dir = lab::directory(cell.name()).join("image");
     let root = dir.join("root");
     fs::create_dir_all(&root).unwrap();
     fs::create_dir_all(dir.join("blobs/sha256")).unwrap();
-    let small = std::env::var_os("COVEY_HELLO").map(PathBuf::from);
-    fs::copy(small.unwrap_or_else(|| test_vms::binary::covey().unwrap()), root.join("hello")).unwrap();
+    fs::copy(test_vms::binary::hello().unwrap(), root.join("hello")).unwrap();
     let layer = dir.join("layer.tar");
     let mut tar = Command::new("tar");
     tar.args(["--numeric-owner", "--owner=0", "--group=0", "-C"])

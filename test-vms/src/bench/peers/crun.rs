@@ -31,7 +31,7 @@ impl Crun {
         let bundle = scratch.join("crun-bundle");
         let rootfs = bundle.join("rootfs");
         fs::create_dir_all(&rootfs).map_err(Error::file("create", &rootfs))?;
-        fs::copy(binary::covey()?, rootfs.join("hello")).map_err(Error::file("copy covey to", &rootfs))?;
+        fs::copy(binary::hello()?, rootfs.join("hello")).map_err(Error::file("copy hello to", &rootfs))?;
         let crun = Self { name: format!("crun {version}"), bundle };
         // A test run, so that a crun that does not work fails before the measurement.
         run_silent(&mut crun.run("probe")?).map_err(unavailable("crun"))?;

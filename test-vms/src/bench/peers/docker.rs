@@ -142,7 +142,7 @@ pub(super) fn archive(scratch: &Path) -> Result<PathBuf> {
     let tree = scratch.join("image");
     let failed = |why| Error::Missing(format!("cannot create Docker's image: {why}"));
     fs::create_dir(&tree).map_err(failed)?;
-    fs::copy(binary::covey()?, tree.join("hello")).map_err(failed)?;
+    fs::copy(binary::hello()?, tree.join("hello")).map_err(failed)?;
     let archive = scratch.join("image.tar");
     output(Command::new("tar").arg("-cf").arg(&archive).arg("-C").arg(&tree).arg("hello"))?;
     Ok(archive)
