@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use model::ids::NodeId;
+use surprise::Surprise;
 use tokio::{
     sync::{
         mpsc::{self, error::TrySendError},
@@ -25,7 +26,6 @@ use tokio::{
 use crate::{
     membership::{Distance, Input, InvalidMessage, MemberState, Membership, Output},
     peer::{Members, Peer},
-    surprise::Surprise,
     tls::Credentials,
     transport::{BindError, Event, Stream, StreamKind, Transport},
 };
@@ -266,7 +266,7 @@ impl MembershipLoop {
             // If the agent falls behind, drop the stream rather than block, so that the node still counts as
             // alive.
             other => {
-                static DROPPED: Surprise = Surprise::new();
+                static DROPPED: Surprise = Surprise::new(|text| tracing::warn!("{text}"));
                 if let Err(TrySendError::Full(_)) = self.incoming.try_send(other) {
                     DROPPED.warn("the agent is falling behind: requests from the network are dropped");
                 }
@@ -339,7 +339,7 @@ impl MembershipLoop {
         if !nonsense || self.changes.capacity() > MAX_EVENTS / 2 {
             // If the queue is full, the event is dropped rather than blocking failure detection. `members`
             // stays up to date.
-            static DROPPED: Surprise = Surprise::new();
+            static DROPPED: Surprise = Surprise::new(|text| tracing::warn!("{text}"));
             if let Err(TrySendError::Full(_)) = self.changes.try_send(changes) {
                 DROPPED.warn("the agent is falling behind: membership events are dropped");
             }

@@ -14,7 +14,6 @@ pub mod join;
 pub mod membership;
 pub mod parts;
 pub mod peer;
-mod surprise;
 pub mod tls;
 pub mod token;
 pub mod transport;

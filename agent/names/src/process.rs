@@ -29,6 +29,7 @@ use sys::{
     helper::{self, Helper, LaunchError, Readiness, Side},
     pidfd::if_alive,
     sandbox::{Calls, Paths, Sandbox},
+    syslog,
 };
 
 use crate::{
@@ -209,6 +210,7 @@ fn serve(dir: &Path) -> io::Result<()> {
     let overloads = Overloads::new(dir, Instant::now());
     let mut server = Server::new(sockets, zone, overloads, raise_descriptor_limit());
     let readiness = Readiness::prepare()?;
+    syslog::open(PROCESS_NAME);
     confine(dir)?;
     readiness.announce()?;
 

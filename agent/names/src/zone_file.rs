@@ -11,6 +11,8 @@ use std::{
 };
 
 use serde::Deserialize;
+use surprise::Surprise;
+use sys::syslog;
 
 use crate::zone::{Header, JobEntry, ZONE_FILE, Zone};
 
@@ -78,8 +80,12 @@ impl ZoneFile {
         if let Ok(id) = file_id(&self.path)
             && id != self.read
         {
-            if let Ok(zone) = OpenZone::open(&self.path) {
-                self.zone = zone;
+            static UNREADABLE: Surprise = Surprise::new(syslog::warn);
+            match OpenZone::open(&self.path) {
+                Ok(zone) => self.zone = zone,
+                Err(error) => {
+                    UNREADABLE.warn(format_args!("cannot read the new zone, so the old one stays: {error}"))
+                }
             }
             self.read = id;
         }

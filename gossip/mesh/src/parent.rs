@@ -22,7 +22,11 @@ use nix::{
     },
     unistd::{ForkResult, Pid, chdir, fork, getpid, getppid},
 };
-use sys::helper::{self, Readiness, Side};
+use surprise::Surprise;
+use sys::{
+    helper::{self, Readiness, Side},
+    syslog,
+};
 
 use crate::{
     confine, descriptors::Descriptors, peers::PEERS_FILE, process::Lock, spare_cpu::NodeCpu, status::Status,
@@ -69,6 +73,7 @@ fn serve(dir: &Path, numbers: [RawFd; 4], cpu: &NodeCpu) -> io::Result<()> {
     let signals = SignalFd::with_flags(&awaited, SfdFlags::SFD_NONBLOCK)?;
     let changes = watch(dir)?;
     let lock = Lock::acquire(dir)?;
+    syslog::open(PROCESS_NAME);
     confine::parent()?;
     Readiness::prepare()?.announce()?;
 
@@ -79,6 +84,12 @@ fn serve(dir: &Path, numbers: [RawFd; 4], cpu: &NodeCpu) -> io::Result<()> {
     while !lock.is_lost(dir) {
         let has_peers = dir.join(PEERS_FILE).try_exists().unwrap_or(true);
         if worker.take_if(|worker| !has_peers || !worker.is_running()).is_some() {
+            if has_peers {
+                static ENDED: Surprise = Surprise::new(syslog::warn);
+                let failure = Status::read(&descriptors.status).failure;
+                let why = failure.as_deref().unwrap_or("it has crashed or was killed");
+                ENDED.warn(format_args!("restarting the worker: {why}"));
+            }
             if !has_peers || last_start.elapsed() >= STABLE_AFTER {
                 unstable_starts = 0;
                 next_start = last_start + START_INTERVAL;

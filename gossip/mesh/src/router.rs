@@ -1,5 +1,5 @@
-//! Decides what happens to each packet. The router does no I/O and is told the time, although gotatun reads the
-//! clock for WireGuard's own timers.
+//! Decides what happens to each packet. Apart from its log, the router does no I/O. It is told the time, although
+//! gotatun reads the clock for WireGuard's own timers.
 
 mod directory;
 mod fragments;
@@ -24,6 +24,8 @@ use gotatun::{
     noise::errors::WireGuardError,
     packet::{Packet, WgKind},
 };
+use surprise::Surprise;
+use sys::syslog;
 
 pub(crate) use self::pacing::Load;
 pub use self::paths::fuzz;
@@ -66,12 +68,19 @@ pub(crate) trait Output {
 }
 
 /// Why a datagram was dropped. See [`Rejected`].
+#[derive(Debug, thiserror::Error)]
 enum Rejection {
+    #[error("it is malformed, or cannot be decrypted")]
     Forged,
+    #[error("it was received before")]
     Replayed,
+    #[error("the sender is not a member")]
     UnknownSender,
+    #[error("its source or destination belongs to another node")]
     WrongAddress,
+    #[error("there are too many handshakes")]
     RateLimited,
+    #[error("it asks for a relay from or to a stranger")]
     NotRelayed,
 }
 
@@ -205,6 +214,8 @@ impl Router {
         };
         *counter += 1;
         self.last_rejection = Some(now);
+        static DROPPED: Surprise = Surprise::new(syslog::warn);
+        DROPPED.warn(format_args!("dropped a packet from {from}, because {rejection}"));
     }
 
     fn accept(

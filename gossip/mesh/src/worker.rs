@@ -22,6 +22,8 @@ use nix::{
     },
 };
 use quinn_udp::RecvMeta;
+use surprise::Surprise;
+use sys::syslog;
 use tun_rs::{SyncDevice, VIRTIO_NET_HDR_LEN};
 
 use self::{
@@ -100,12 +102,16 @@ pub(crate) fn run(dir: &Path, descriptors: &Descriptors, cpu: &NodeCpu) -> io::R
         let ready = worker.wait(&reloads, next_status)?;
         let now = Instant::now();
         let has_ticked = worker.router.tick(now, &mut worker.batches);
-        // If the file cannot be read, the last peers stay valid.
-        if ready.has_signal
-            && reloads.read_signal()?.is_some()
-            && let Ok(peers) = Peers::read(dir)
-        {
-            worker.router.set_peers(peers, now, &mut worker.batches);
+        if ready.has_signal && reloads.read_signal()?.is_some() {
+            static UNREADABLE: Surprise = Surprise::new(syslog::warn);
+            match Peers::read(dir) {
+                Ok(peers) => worker.router.set_peers(peers, now, &mut worker.batches),
+                // The agent deletes the file when the last peer has left.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => {
+                    UNREADABLE.warn(format_args!("cannot read the new peers, so the old ones stay: {error}"))
+                }
+            }
         }
         if ready.has_datagrams {
             worker.read_socket(now);

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::{membership::StateSync, surprise::Surprise};
+use crate::membership::StateSync;
+use surprise::Surprise;
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{MemberState, NodeId, Peer, Stream, StreamKind, Transport};
@@ -38,7 +39,7 @@ pub(super) async fn ask(transport: Transport, with: Peer, local: LocalState, see
 pub(super) async fn answer(from: NodeId, mut stream: Stream, local: LocalState, seen: Seen) {
     let talk = async {
         let StateSync::Compare { digest } = stream.read().await.ok()?? else {
-            static UNEXPECTED: Surprise = Surprise::new();
+            static UNEXPECTED: Surprise = Surprise::new(|text| tracing::warn!("{text}"));
             UNEXPECTED
                 .warn(format_args!("node {from} began a sync of the members with an unexpected message"));
             return None;

@@ -3,6 +3,7 @@
 use std::{io, panic, thread};
 
 use parking_lot::Mutex;
+use sys::syslog;
 
 use crate::{files::EndFile, orders::End};
 
@@ -20,6 +21,9 @@ pub(crate) fn prepare(file: EndFile) {
 /// Tells the agent why the process ends. Only the first reason counts.
 pub(crate) fn record(end: &End) {
     if let Some(file) = END_FILE.lock().take() {
+        if *end != End::Stopped {
+            syslog::warn(&end.to_string());
+        }
         // If the disk has failed, the next start reports that.
         let _ = file.write(end);
     }

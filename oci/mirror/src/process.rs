@@ -21,6 +21,7 @@ use nix::sys::{
 use sys::{
     helper::{self, Readiness, Side},
     sandbox::{Calls, Paths, Sandbox},
+    syslog,
 };
 
 use crate::{
@@ -69,6 +70,7 @@ fn disk_failed(error: impl ToString) -> End {
 fn prepare() -> io::Result<()> {
     // SAFETY: nothing in this process owns a descriptor but the standard three.
     unsafe { helper::close_descriptors_from(3) };
+    syslog::open(PROCESS_NAME);
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
     configure_memory()
 }

@@ -16,6 +16,8 @@ use mirror_core::{
 use nix::sys::socket::{setsockopt, sockopt::IpFreebind};
 use parking_lot::Mutex;
 use socket2::{Domain, Socket, Type};
+use surprise::Surprise;
+use sys::syslog;
 
 use crate::{
     control::{ACCEPT_PAUSE, Controlled, Published},
@@ -95,7 +97,7 @@ fn accept(listener: &TcpListener, shell: &Arc<Shell>) -> ! {
     let mut link = LinkId(0);
     loop {
         let has_room = Arc::strong_count(&connections) <= MAX_CONNECTIONS;
-        let Some(Ok((stream, _))) = has_room.then(|| listener.accept()) else {
+        let Some(Ok((stream, from))) = has_room.then(|| listener.accept()) else {
             thread::sleep(ACCEPT_PAUSE);
             continue;
         };
@@ -114,7 +116,10 @@ fn accept(listener: &TcpListener, shell: &Arc<Shell>) -> ! {
         // After any failure, the primary sees a closed connection and reports that.
         let _ = thread::Builder::new().spawn(move || {
             let _slot = slot;
-            handshake::accept(&stream, &shell.endpoint.secret)?;
+            static REFUSED: Surprise = Surprise::new(syslog::warn);
+            handshake::accept(&stream, &shell.endpoint.secret).inspect_err(|error| {
+                REFUSED.warn(format_args!("refused a connection from {from}: {error}"))
+            })?;
             // Taking the stream out of the `Arc` removes it from the handshakes.
             Arc::into_inner(stream).map_or(Ok(()), |stream| shell.serve(link, &stream))
         });
@@ -149,9 +154,14 @@ impl Shell {
         thread::scope(|scope| {
             thread::Builder::new().spawn_scoped(scope, || responder.send_heartbeats())?;
             let mut inbox = Inbox::new(stream);
-            while inbox.request().and_then(|request| self.respond(link, request, &responder)).is_ok() {
-                self.disk.trim_cache();
-            }
+            let error = loop {
+                match inbox.request().and_then(|request| self.respond(link, request, &responder)) {
+                    Ok(()) => self.disk.trim_cache(),
+                    Err(error) => break error,
+                }
+            };
+            static ENDED: Surprise = Surprise::new(syslog::warn);
+            ENDED.warn(format_args!("the connection from the primary has ended: {error}"));
             let mut state = self.state.lock();
             state.link.take_if(|current| *current == link);
             self.published.set(state.status(self.endpoint));

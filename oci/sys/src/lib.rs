@@ -1,7 +1,7 @@
 //! What covey needs from Linux beyond the standard library.
 //!
 //! [`os`] has small functions for files and system calls, [`pidfd`] refers to processes, and [`sandbox`] confines
-//! them. [`helper`] starts, finds and stops the processes that outlive the agent.
+//! them. [`helper`] starts, finds and stops the processes that outlive the agent, and [`syslog`] is their log.
 //!
 //! All calls block. This crate must not depend on any other crate of covey.
 
@@ -9,3 +9,4 @@ pub mod helper;
 pub mod os;
 pub mod pidfd;
 pub mod sandbox;
+pub mod syslog;

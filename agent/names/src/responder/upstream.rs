@@ -16,6 +16,8 @@ use std::{
 };
 
 use nix::poll::PollFlags;
+use surprise::Surprise;
+use sys::syslog;
 
 pub use self::fuzzing::fuzz;
 pub(super) use self::links::LinkId;
@@ -210,6 +212,11 @@ impl Upstream {
             self.timers.insert((forward.deadline(), Timer::Forward(id)));
         } else {
             let refusal = forward.refusal.take();
+            if refusal.is_none() {
+                static SILENT: Surprise = Surprise::new(syslog::warn);
+                let servers = forward.query.own_servers.as_ref().unwrap_or(&self.servers);
+                SILENT.warn(format_args!("none of the name servers {servers:?} responded to a query"));
+            }
             self.finish(id, refusal.as_deref());
         }
     }

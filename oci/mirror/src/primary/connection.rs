@@ -12,6 +12,8 @@ use mirror_core::{LinkId, Request};
 use model::ids::NodeId;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::MutexGuard;
+use surprise::Surprise;
+use sys::syslog;
 
 use super::{Shell, State};
 use crate::{
@@ -98,9 +100,14 @@ impl Shell {
             state.core.connected(id, node);
         });
         let mut inbox = Inbox::new(&**stream);
-        while let Ok(response) = inbox.response() {
-            self.step(|state| state.core.receive(id, response));
-        }
+        let error = loop {
+            match inbox.response() {
+                Ok(response) => self.step(|state| state.core.receive(id, response)),
+                Err(error) => break error,
+            }
+        };
+        static ENDED: Surprise = Surprise::new(syslog::warn);
+        ENDED.warn(format_args!("the connection to the secondary on node {node} has ended: {error}"));
         self.step(|state| state.core.disconnected(id));
     }
 

@@ -17,6 +17,7 @@ use mirror::{End, Role, Status};
 use model::mirror::{CopyReport, CopyState, PairChange};
 use oci::storage::sized_dir::mirrored;
 use tokio::time::sleep;
+use tracing::{Instrument as _, debug_span};
 
 use super::{CopyGuard, Mirrors, Note, Stage, blocking, conversion, slot::Slot};
 
@@ -83,7 +84,10 @@ impl Mirrors {
         };
         let delay_ms = slot.state().memory.delay_ms(step, clock::now().mono_ms);
         if delay_ms == 0 {
-            let result = self.take(copy, slot, step).await;
+            // On the new primary, a failover consists of such steps.
+            let span = debug_span!("mirror", id = %slot.id, ?step);
+            let result = self.take(copy, slot, step).instrument(span.clone()).await;
+            tracing::debug!(parent: &span, "the step has ended: {result:?}");
             record_result(step, result, slot, retry);
         }
         Ok(Duration::from_millis(delay_ms))
