@@ -5,6 +5,7 @@ mod assemble;
 mod duplicate_node;
 mod end;
 mod error;
+mod hello;
 pub mod membership;
 pub mod offline;
 mod open;

@@ -1,18 +1,14 @@
 //! The `covey` binary. It is the command-line client, the agent, the containers' shim and supervisor, the tasks'
-//! DNS responder, the mesh, the mirror, and (under the name `hello`) the web server of the image `hello:1`.
+//! DNS responder, the mesh and the mirror.
 
-use std::{env, ffi::OsStr, path::Path, process::ExitCode};
+use std::{env, ffi::OsStr, process::ExitCode};
 
-mod hello;
 mod node;
 
 fn main() -> ExitCode {
     // Dispatch first, before any thread exists. Every container start passes through here, so it must be
     // fast.
     let name = env::args_os().next();
-    if name.as_deref().map(Path::new).and_then(Path::file_name) == Some(OsStr::new("hello")) {
-        return hello::main();
-    }
     if name.as_deref() == Some(OsStr::new(oci::supervisor::PATH)) {
         return oci::supervisor::main(env::args_os().skip(1));
     }

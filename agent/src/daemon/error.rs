@@ -55,8 +55,6 @@ pub enum AgentError {
     Io { what: &'static str, path: PathBuf, source: io::Error },
     #[error(transparent)]
     ForkServer(Box<oci::container::Error>),
-    #[error("invalid name for the built-in image: {0}")]
-    Hello(#[source] oci_image::reference::ParseError),
     #[error(transparent)]
     Scan(#[from] ScanError),
     #[error("the agent cannot start: an internal error occurred, and its log has the details")]

@@ -50,19 +50,14 @@ use tokio::{
 use super::{
     AgentError, duplicate_node, end,
     error::is_ledger_damage,
+    hello,
     membership::{member_events, raft_transport, role},
     own_ports,
 };
 use crate::config::Config;
 
-/// Selects a program for the `hello:1` image other than the agent's own binary. Tests and the lab set it to
-/// `test-vms/hello`, which misbehaves on request.
-const HELLO_VARIABLE: &str = "COVEY_HELLO";
-
 /// The name prefix of the network links to containers.
 const CONTAINER_LINKS: &str = "cv";
-/// The image that covey provides, made from its own binary.
-const HELLO: &str = "hello:1";
 const RESTORED: &str =
     "the data directory was restored from a backup; its tasks start once the placer confirms them";
 
@@ -120,7 +115,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     let (tree, problems) = Tree::open_below(&identity.node.to_string(), config.cgroup.as_deref());
     warnings.extend(problems.iter().map(|w| format!("{}: {} ({})", w.problem, w.effect, w.hint)));
     warnings.extend(measure::warnings());
-    let (content, trouble) = content(config, &dir).await?;
+    let (content, trouble) = content(&dir).await?;
     warnings.extend(trouble);
 
     let (to_node, inbox) = unbounded_channel();
@@ -367,21 +362,15 @@ fn is_link_local_v6(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
-/// Opens the content store, and creates `hello:1` from this binary if it does not exist.
+/// Opens the content store, and creates `hello:1` if it does not exist.
 ///
 /// Returns a warning if the image could not be created.
-async fn content(
-    config: &Config,
-    dir: &DataDir,
-) -> Result<(Arc<oci_image::content::Store>, Option<String>), AgentError> {
-    let exe = std::env::var_os(HELLO_VARIABLE).map_or_else(|| config.exe.clone(), Into::into);
-    let path = dir.join("content");
+async fn content(dir: &DataDir) -> Result<(Arc<oci_image::content::Store>, Option<String>), AgentError> {
+    let data = dir.path().to_owned();
     let opened = spawn_blocking(move || {
-        let store = oci_image::content::Store::open(&path)?;
-        let name = HELLO.parse().map_err(AgentError::Hello)?;
-        let hello = oci_image::binary::Binary { exe: &exe, name: "hello", cmd: &[] };
-        let made = oci_image::binary::image_from_binary(&store, &hello, &name);
-        let trouble = made.err().map(|error| format!("the image {HELLO} cannot be created: {error}"));
+        let store = oci_image::content::Store::open(&data.join("content"))?;
+        let made = hello::create_image(&store, &data);
+        let trouble = made.err().map(|error| format!("the image hello:1 cannot be created: {error}"));
         Ok((Arc::new(store), trouble))
     });
     opened.await.unwrap_or(Err(AgentError::Broken))

@@ -11,7 +11,6 @@ mod bad_input;
 mod cell;
 mod earlier_major;
 mod freeze;
-mod hello;
 mod http;
 mod identity;
 mod jobs;
