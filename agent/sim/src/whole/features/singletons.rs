@@ -296,7 +296,7 @@ fn a_strict_singleton_never_runs_twice_and_soon_again() {
     let worst = worst.into_inner().unwrap();
     if let Some((seed, text)) = failed {
         panic!(
-            "seed {seed}: {text}\nreplay it with: SEED={seed} cargo nextest run -p simulation --no-capture never_runs_twice"
+            "seed {seed}: {text}\nreplay it with: SEED={seed} cargo nextest run -p sim --no-capture never_runs_twice"
         );
     }
     println!("{} faults; longest time with none, minus the lease, in ms: {worst:?}", count * FAULTS_PER_SEED);
