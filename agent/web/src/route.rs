@@ -1,9 +1,14 @@
 //! Defines a route as a description plus a handler. Both the router and the OpenAPI file are generated from
 //! routes.
+//!
+//! If a request has exactly the fields of a call, `Route::get`, `Route::post` or `Route::delete` derives the route from the
+//! call's declaration. Other routes use `route!`.
+
+use std::any::TypeId;
 
 use api::{
     Call, JobName,
-    calls::{self, Declaration, route::Kind},
+    calls::{self, Declaration, FieldSource, FieldVisitor, route::Kind},
     documents::{Single, whatif::WhatIf},
 };
 use axum::http::Method;
@@ -14,7 +19,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::{backend::Client, input::Input};
+use crate::{backend::Client, error::invalid, input::Input};
 
 pub(crate) type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 type Handler = for<'a> fn(&'a Context) -> BoxFuture<'a, Result<Plan, Refusal>>;
@@ -105,6 +110,34 @@ impl Route {
             takes_code: false,
             handler,
         }
+    }
+
+    /// A GET of the call `C`.
+    pub(crate) fn get<C: Declaration<Response: JsonSchema>>(path: &'static str) -> Route {
+        Route::of_call::<C>(Method::GET, path)
+    }
+
+    /// A POST of the call `C`.
+    pub(crate) fn post<C: Declaration<Response: JsonSchema>>(path: &'static str) -> Route {
+        Route::of_call::<C>(Method::POST, path)
+    }
+
+    /// A DELETE of the call `C`.
+    pub(crate) fn delete<C: Declaration<Response: JsonSchema>>(path: &'static str) -> Route {
+        Route::of_call::<C>(Method::DELETE, path)
+    }
+
+    /// Derives a route from a call's declaration. A `JobName` comes from `{owner}/{name}` in the path, and any other field from
+    /// the placeholder with its name. The remaining fields become parameters.
+    fn of_call<C: Declaration<Response: JsonSchema>>(method: Method, path: &'static str) -> Route {
+        let first_sentence = C::ABOUT.split_once(". ").map_or(C::ABOUT, |(first, _)| first);
+        let summary = first_sentence.trim().trim_end_matches('.');
+        let answer = SchemaGenerator::subschema_for::<C::Response>;
+        let mut route = Route::new(method, path, summary, Vec::new(), answer, |context| {
+            Box::pin(async move { C::from_fields(context).map(Plan::call) })
+        });
+        C::visit_fields(&mut route);
+        route
     }
 
     /// Allows the page's keys to use this route. This is the default for a GET.
@@ -218,6 +251,26 @@ impl Route {
     }
 }
 
+impl FieldVisitor for Route {
+    fn visit_field<T: DeserializeOwned + JsonSchema + 'static>(
+        &mut self,
+        name: &'static str,
+        about: &'static str,
+    ) {
+        let is_in_path = self.path.split('/').any(|segment| placeholder(segment) == Some(name));
+        if is_in_path || TypeId::of::<T>() == TypeId::of::<JobName>() {
+            return;
+        }
+        let parameters = if self.method == Method::POST { &mut self.body } else { &mut self.query };
+        parameters.push(Parameter::new::<T>(name, about, default_of::<T>()));
+    }
+}
+
+/// The default of a parameter that is derived from a field. Only flags have one.
+fn default_of<T: 'static>() -> Option<Value> {
+    (TypeId::of::<T>() == TypeId::of::<bool>()).then_some(Value::Bool(false))
+}
+
 /// The name in a segment `{name}` of a route's path.
 pub(crate) fn placeholder(segment: &str) -> Option<&str> {
     segment.strip_prefix('{')?.strip_suffix('}')
@@ -269,6 +322,20 @@ impl Context {
         serde_json::from_value(document).map_err(|why| {
             Refusal::new(ErrorCode::Internal, format!("cannot parse the agent's response: {why}"), None)
         })
+    }
+}
+
+impl FieldSource for Context {
+    fn field<T: DeserializeOwned + 'static>(&self, name: &str) -> Result<T, Refusal> {
+        if TypeId::of::<T>() == TypeId::of::<JobName>() {
+            let job = self.job()?;
+            return serde_json::from_value(json!(job)).map_err(invalid);
+        }
+        if self.path.has(name) {
+            return self.path(name);
+        }
+        let default = default_of::<T>().and_then(|value| serde_json::from_value(value).ok());
+        self.input.get(name, default)
     }
 }
 

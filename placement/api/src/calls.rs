@@ -31,7 +31,9 @@ pub use self::{
     alerts::*,
     backups::*,
     cell::*,
-    declaration::{Accept, Declaration, Metadata, NamedImages, Rules, Visit, Visitor},
+    declaration::{
+        Accept, Declaration, FieldSource, FieldVisitor, Metadata, NamedImages, Rules, Visit, Visitor,
+    },
     explain::*,
     images::*,
     jobs::*,

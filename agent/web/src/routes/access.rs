@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use api::{
     calls,
     documents::{
-        List, Single,
-        cell::{Bounds, KnownToken, NewToken, NodeLimit, QuotaChange, Quotas, Removed, Token, User},
+        List,
+        cell::{Bounds, NewToken, Removed, Token, User},
     },
     observe::audit::{AuditEntry, AuditFilter},
 };
@@ -14,7 +14,6 @@ use ledger::{NewBounds, Role};
 use model::{
     ceilings::{CeilingName, Ceilings},
     error::Refusal,
-    resources::Resources,
 };
 use wire::join::token_text;
 
@@ -26,7 +25,7 @@ use crate::{
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        route!(GET "/v1/users", "Lists users and their rights", () -> List<User>, |_| calls::ListUsers {}),
+        Route::get::<calls::ListUsers>("/v1/users"),
         route!(POST "/v1/users/{user}/grants", "Grants and revokes rights",
             (give: Option<BTreeSet<String>>, take: Option<BTreeSet<String>>) -> User, |c| {
             let give = give.unwrap_or_default();
@@ -37,7 +36,7 @@ pub(super) fn routes() -> Vec<Route> {
             /// Revokes only the login whose id starts with this prefix.
             login: Option<String>,
         ) -> Removed, |c| calls::RemoveUser { principal: c.path("user")?, login }),
-        route!(GET "/v1/tokens", "Lists tokens", () -> List<KnownToken>, |_| calls::ListTokens {}),
+        Route::get::<calls::ListTokens>("/v1/tokens"),
         route!(POST "/v1/tokens", "Creates a token for joining nodes or for a user's login", (
             role: Role = Role::Node,
             /// The name of the user or admin.
@@ -66,22 +65,11 @@ pub(super) fn routes() -> Vec<Route> {
             let rights = rights.unwrap_or_default();
             new_token(c, secret, |hash| calls::CreateApiToken { hash, name, owner, stack, rights, ttl_ms }).await?
         }),
-        route!(DELETE "/v1/tokens/{id}", "Revokes a token", () -> Removed,
-            |c| calls::RemoveToken { id: c.path("id")? }),
-        route!(GET "/v1/quotas", "Lists quotas and bounds", () -> Single<Quotas>, |_| calls::ListQuotas {}),
-        route!(GET "/v1/limits", "Lists a tenant's limits on nodes, and their use", (
-            /// Defaults to the caller.
-            owner: Option<String>,
-        ) -> List<NodeLimit>, |_| calls::ListLimits { owner }),
-        route!(POST "/v1/quotas/{owner}/{band}", "Sets a quota", (
-            limits: Resources,
-            until_ms: Option<u64>,
-            /// Sets the quota even if it exceeds the cell's capacity.
-            force: bool = false,
-        ) -> QuotaChange,
-            |c| calls::SetQuota { owner: c.path("owner")?, band: c.path("band")?, limits, until_ms, force }),
-        route!(DELETE "/v1/quotas/{owner}/{band}", "Removes a quota", () -> QuotaChange,
-            |c| calls::RemoveQuota { owner: c.path("owner")?, band: c.path("band")? }),
+        Route::delete::<calls::RemoveToken>("/v1/tokens/{id}"),
+        Route::get::<calls::ListQuotas>("/v1/quotas"),
+        Route::get::<calls::ListLimits>("/v1/limits"),
+        Route::post::<calls::SetQuota>("/v1/quotas/{owner}/{band}"),
+        Route::delete::<calls::RemoveQuota>("/v1/quotas/{owner}/{band}"),
         route!(POST "/v1/bounds/{owner}", "Changes how much of the ledger, the nodes and the store an owner may use",
             (jobs: Option<u64>, tasks: Option<u64>, ledger_bytes: Option<u64>, ceilings: Option<Ceilings>,
                 reset: Option<CeilingName>) -> Bounds,

@@ -5,9 +5,7 @@ use api::{
     backups::{FilesRequest, NewStore},
     calls,
     documents::{
-        List, Single,
-        backups::{Backup, PartRestored, SnapshotPart, Store, VolumesCopied},
-        mirrors::{CopyPromoted, TaskMirror, VolumesVerified},
+        backups::{PartRestored, Store},
         volumes::VolumeFiles,
     },
 };
@@ -22,39 +20,13 @@ use crate::{
 
 pub(super) fn volumes() -> Vec<Route> {
     vec![
-        route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/backups", "Lists the backups of a task, newest first",
-            () -> List<Backup>,
-            |c| calls::ListBackups { job: c.job()?, index: c.path("index")? }),
-        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/backup", "Backs up the volumes of a task",
-            () -> VolumesCopied,
-            |c| calls::BackUpVolumes { job: c.job()?, index: c.path("index")? }),
-        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/restore", "Restores the volumes of a stopped task", (
-            /// A prefix of the backup's id. Defaults to the newest backup.
-            backup: Option<String>,
-            /// The node to restore to. Defaults to the node that has the volumes, or else this node.
-            on: Option<String>,
-            /// Restores even if the task already has volumes.
-            replace: bool = false,
-        ) -> VolumesCopied,
-            |c| calls::RestoreVolumes { job: c.job()?, index: c.path("index")?, backup, on, replace }),
-        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/move", "Moves a task with its volumes to a node",
-            (to: String) -> VolumesCopied,
-            |c| calls::MoveVolumes { job: c.job()?, index: c.path("index")?, to }),
-        route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/mirror", "Shows the state of a task's mirrored volumes",
-            () -> Single<TaskMirror>,
-            |c| calls::ShowMirror { job: c.job()?, index: c.path("index")? }),
-        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/verify", "Compares the two copies of a task's mirrored volumes", (
-            /// If the copies differ, overwrite the secondary with the primary's data.
-            repair: bool = false,
-        ) -> VolumesVerified,
-            |c| calls::VerifyVolumes { job: c.job()?, index: c.path("index")?, repair }),
-        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/promote", "Makes an out-of-sync copy of mirrored volumes the primary", (
-            /// The node of the copy. Required if several copies are usable.
-            on: Option<String>,
-            /// Without this, the request fails with a description of what would be lost.
-            accept_loss: bool = false,
-        ) -> CopyPromoted,
-            |c| calls::PromoteCopy { job: c.job()?, index: c.path("index")?, on, accept_loss }),
+        Route::get::<calls::ListBackups>("/v1/jobs/{owner}/{name}/tasks/{index}/backups"),
+        Route::post::<calls::BackUpVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/backup"),
+        Route::post::<calls::RestoreVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/restore"),
+        Route::post::<calls::MoveVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/move"),
+        Route::get::<calls::ShowMirror>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/mirror"),
+        Route::post::<calls::VerifyVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/verify"),
+        Route::post::<calls::PromoteCopy>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/promote"),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/files", "Lists a directory in a volume, largest entries first", (
             volume: String,
             /// The directory, relative to the volume.
@@ -67,7 +39,7 @@ pub(super) fn volumes() -> Vec<Route> {
             paths: Vec<String>,
         ) -> VolumeFiles,
             |c| calls::AccessFiles { job: c.job()?, index: c.path("index")?, request: FilesRequest::Delete { volume, paths } }),
-        route!(GET "/v1/store", "Describes the backup store", () -> Store, |_| calls::ShowStore {}),
+        Route::get::<calls::ShowStore>("/v1/store"),
         route!(POST "/v1/store", "Sets the backup store", (
             /// An absolute path, or `s3:https://HOST/BUCKET[/PREFIX]`.
             url: String,
@@ -81,23 +53,15 @@ pub(super) fn volumes() -> Vec<Route> {
             let store = NewStore { url, password: Secret(password), region, key_id, secret_key: Secret(secret_key) };
             calls::SetStore { store }
         }),
-        route!(DELETE "/v1/store", "Unsets the backup store without deleting its backups", () -> Store,
-            |_| calls::RemoveStore {}),
+        Route::delete::<calls::RemoveStore>("/v1/store"),
     ]
 }
 
 pub(super) fn snapshots() -> Vec<Route> {
     vec![
-        route!(GET "/v1/store/snapshots", "Lists the snapshots in the store, newest first", () -> List<Backup>,
-            |_| calls::ListSnapshots {}),
-        route!(POST "/v1/store/snapshots", "Saves a snapshot to the store", () -> Backup,
-            |_| calls::StoreSnapshot {}),
-        route!(GET "/v1/store/snapshot", "Streams a snapshot from the backup store", (
-            /// A prefix of the snapshot's id. Defaults to the newest snapshot.
-            id: Option<String>,
-        ) -> SnapshotPart, |_| calls::FetchSnapshot { id })
-        .streams()
-        .not_for_page(),
+        Route::get::<calls::ListSnapshots>("/v1/store/snapshots"),
+        Route::post::<calls::StoreSnapshot>("/v1/store/snapshots"),
+        Route::get::<calls::FetchSnapshot>("/v1/store/snapshot").streams().not_for_page(),
         route!(POST "/v1/store/schedule", "Sets when snapshots are saved to the store", (
             /// A schedule in the same format as a job's, in UTC. If omitted, no snapshots are scheduled.
             schedule: Option<String>,

@@ -3,22 +3,19 @@
 use std::collections::BTreeMap;
 
 use api::{
-    EventRecord, EventsCall, MoreOf, Secret, WhatIfCall,
+    EventRecord, EventsCall, MoreOf, WhatIfCall,
     calls::{self, WorkerChange},
     documents::{
         List, Single,
-        backups::SnapshotPart,
-        cell::{Cell, freeze::FreezeChanged, recovery::Recovered, rotation::Rotation},
-        doctor::Doctor,
-        images::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
-        node::{Drained, Labelled, Left, LogLevel, LogLevelSet, Node, Pruned, Removed, RoleChanged},
-        usage::{Top, Usage},
+        cell::{Cell, recovery::Recovered, rotation::Rotation},
+        images::ImagesPruned,
+        node::{Drained, Removed, RoleChanged},
+        usage::Usage,
         whatif::{More, WhatIf},
-        why::Fit,
     },
     observe::{
         series::{PastUsage, Series, SeriesCall, Span, UsageSinceCall},
-        sql::{ExportPart, SqlAnswer, SqlCall, SqlCatalog},
+        sql::{ExportPart, SqlAnswer, SqlCall},
         usage::UsageBy,
     },
     recovery::RecoverCall,
@@ -34,20 +31,17 @@ use crate::{
 
 pub(super) fn reads() -> Vec<Route> {
     vec![
-        route!(GET "/v1/cell", "Describes the cell", () -> Single<Cell>, |_| calls::ShowCell {}),
+        Route::get::<calls::ShowCell>("/v1/cell"),
         route!(GET "/v1/cell/rotation", "Shows the latest rotation of the cell's authority", () -> Rotation,
             |_| calls::ShowRotation { wait_for: None }),
         route!(GET "/v1/cell/propagation", "Lists the nodes that have not applied all changes yet", (
             /// The `index` of an earlier response. Later changes are then ignored.
             index: Option<u64>,
         ) -> api::documents::cell::propagation::Propagation, |_| calls::ShowPropagation { index, secret: None, renamed: None }),
-        route!(GET "/v1/nodes", "Lists nodes", () -> List<Node>, |_| calls::ListNodes {}),
-        route!(GET "/v1/doctor", "Checks all nodes for problems", () -> Doctor, |_| calls::Diagnose {}),
-        route!(GET "/v1/snapshot", "Streams a new snapshot, as `covey cell snapshot save` writes it", () -> SnapshotPart,
-            |_| calls::SaveSnapshot {})
-        .streams()
-        .not_for_page(),
-        route!(GET "/v1/top", "Shows usage by nodes, bands and tasks", () -> Top, |_| calls::ShowTop {}),
+        Route::get::<calls::ListNodes>("/v1/nodes"),
+        Route::get::<calls::Diagnose>("/v1/doctor"),
+        Route::get::<calls::SaveSnapshot>("/v1/snapshot").streams().not_for_page(),
+        Route::get::<calls::ShowTop>("/v1/top"),
         route!(GET "/v1/usage", "Shows requests, reservations and usage", (by: UsageBy = UsageBy::Band) -> Usage,
             |_| calls::ShowUsage { by }),
         route!(GET "/v1/usage/past", "Shows the usage since a time, from the history",
@@ -60,8 +54,7 @@ pub(super) fn reads() -> Vec<Route> {
             timeout_ms: Option<u64>,
         ) -> SqlAnswer, |_| calls::Sql { statement: SqlCall { sql, timeout_ms } })
         .for_page(),
-        route!(GET "/v1/sql/tables", "Lists the tables of the history, and examples", () -> SqlCatalog,
-            |_| calls::ListTables {}),
+        Route::get::<calls::ListTables>("/v1/sql/tables"),
         route!(GET "/v1/export", "Streams all rows of an SQL query", (sql: String) -> ExportPart,
             |_| calls::Export { statement: SqlCall { sql, timeout_ms: None } })
         .streams()
@@ -92,7 +85,7 @@ pub(super) fn reads() -> Vec<Route> {
 
 pub(super) fn whatif() -> Vec<Route> {
     vec![
-        route!(GET "/v1/fit", "Lists the largest tasks that would be placed", () -> List<Fit>, |_| calls::ListFits {}),
+        Route::get::<calls::ListFits>("/v1/fit"),
         route!(GET "/v1/whatif/crash", "Shows what would happen if nodes failed", (
             /// Node names, or `LABEL=VALUE` selectors.
             nodes: Vec<String>,
@@ -147,11 +140,8 @@ pub(super) fn changes() -> Vec<Route> {
             let logs = LogSettings { logs, logs_headers };
             calls::SetCell { lost_after_ms, range, node_loss, domains, logs }
         }),
-        route!(POST "/v1/cell/freeze", "Suspends the placer's automatic actions", (
-            /// How long the freeze lasts. If omitted, it lasts until the cell is thawed.
-            for_ms: Option<u64>,
-        ) -> FreezeChanged, |_| calls::Freeze { for_ms }),
-        route!(POST "/v1/cell/thaw", "Ends the freeze", () -> FreezeChanged, |_| calls::Thaw {}),
+        Route::post::<calls::Freeze>("/v1/cell/freeze"),
+        Route::post::<calls::Thaw>("/v1/cell/thaw"),
         route!(POST "/v1/cell/rotation", "Starts a rotation of the cell's certificate authority", (
             /// How long users have to obtain their new certificates.
             grace_ms: u64 = DEFAULT_GRACE_MS,
@@ -166,20 +156,15 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/nodes/{node}/undrain", "Ends a drain, so that the node accepts tasks again", () -> Drained,
             |c| calls::Drain { node: c.path("node")?, on: false, leaves: false, deadline_ms: None })
         .with_whatif(),
-        route!(POST "/v1/nodes/{node}/labels", "Sets labels of a node; null removes one",
-            (labels: BTreeMap<String, Option<String>>) -> Labelled,
-            |c| calls::Label { node: c.path("node")?, labels })
-        .with_whatif(),
+        Route::post::<calls::Label>("/v1/nodes/{node}/labels").with_whatif(),
         route!(POST "/v1/nodes/{node}/promote", "Promotes a worker to a full node", () -> RoleChanged,
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Promote }),
         route!(POST "/v1/nodes/{node}/demote", "Demotes a full node to a worker", () -> RoleChanged,
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Demote }),
         route!(POST "/v1/nodes/{node}/capacity", "Sets the maximum capacity of a worker", (capacity: Resources) -> RoleChanged,
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Capacity(capacity) }),
-        route!(POST "/v1/nodes/{node}/prune", "Stops orphaned containers on a node's host", () -> Pruned,
-            |c| calls::PruneNode { node: c.path("node")? }),
-        route!(POST "/v1/nodes/{node}/log-level", "Changes the log level of a node's agent for 30 minutes", (level: LogLevel) -> LogLevelSet,
-            |c| calls::SetLogLevel { node: c.path("node")?, level }),
+        Route::post::<calls::PruneNode>("/v1/nodes/{node}/prune"),
+        Route::post::<calls::SetLogLevel>("/v1/nodes/{node}/log-level"),
         route!(DELETE "/v1/nodes/{node}", "Permanently removes a node that is gone", (
             /// Removes the node even if it is alive.
             force: bool = false,
@@ -192,31 +177,21 @@ pub(super) fn changes() -> Vec<Route> {
         ) -> Recovered,
             |c| calls::Recover { options: RecoverCall { dry_run: c.dry_run, off: off.unwrap_or_default(), new_authority } })
         .dry_run::<Recovered>(),
-        route!(POST "/v1/recovery", "After a recovery: declares nodes off, or adopts or drops held changes",
-            (verb: api::recovery::Resolution, names: Vec<String>, all: bool = false) -> api::documents::cell::recovery::Resolved,
-            |_| calls::Resolve { verb, names, all }),
-        route!(POST "/v1/leave", "Drains and removes the node that receives the request", (deadline_ms: Option<u64>) -> Left,
-            |_| calls::Leave { deadline_ms }),
+        Route::post::<calls::Resolve>("/v1/recovery"),
+        Route::post::<calls::Leave>("/v1/leave"),
     ]
 }
 
 pub(super) fn images() -> Vec<Route> {
     vec![
-        route!(GET "/v1/images", "Lists images", () -> List<Image>, |_| calls::ListImages {}),
-        route!(GET "/v1/images/ports", "Lists the ports that an image exposes", (reference: String)
-            -> api::documents::images::ImagePorts, |_| calls::InspectImage { reference }),
-        route!(DELETE "/v1/images", "Removes an image", (reference: String) -> ImageRemoved,
-            |_| calls::RemoveImage { reference }),
-        route!(POST "/v1/images/pull", "Fetches an image", (reference: String) -> List<Image>,
-            |_| calls::PullImage { reference }),
-        route!(POST "/v1/images/load", "Loads an image from a path on the node; requires root on that node",
-            (path: String, name: Option<String>) -> List<Image>, |_| calls::LoadImage { path, name }),
+        Route::get::<calls::ListImages>("/v1/images"),
+        Route::get::<calls::InspectImage>("/v1/images/ports"),
+        Route::delete::<calls::RemoveImage>("/v1/images"),
+        Route::post::<calls::PullImage>("/v1/images/pull"),
+        Route::post::<calls::LoadImage>("/v1/images/load"),
         route!(POST "/v1/images/prune", "Removes images that were unused for the given time",
             (unused_ms: u64 = 0, loaded: bool = false) -> ImagesPruned, |_| calls::PruneImages { unused_ms, loaded }),
-        route!(POST "/v1/registries/{registry}", "Stores credentials for a registry",
-            (user: String, password: String) -> RegistryLogin,
-            |c| calls::LogInToRegistry { registry: c.path("registry")?, user, password: Secret(password) }),
-        route!(DELETE "/v1/registries/{registry}", "Removes the credentials for a registry", () -> RegistryLogin,
-            |c| calls::LogOutOfRegistry { registry: c.path("registry")? }),
+        Route::post::<calls::LogInToRegistry>("/v1/registries/{registry}"),
+        Route::delete::<calls::LogOutOfRegistry>("/v1/registries/{registry}"),
     ]
 }

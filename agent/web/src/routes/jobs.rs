@@ -5,15 +5,13 @@ use std::collections::BTreeSet;
 use api::{
     calls,
     documents::{
-        List, Single,
+        List,
         advice::Advice,
         change::Changed,
-        domains::DomainRoute,
         endpoint::{Endpoint, Service},
-        job::{HistoryItem, JobDetails, JobSummary},
+        job::JobSummary,
         task::Task,
-        volumes::{Volumes, VolumesRemoved, VolumesRenamed},
-        why::{Why, WhyJob},
+        volumes::{VolumesRemoved, VolumesRenamed},
     },
     selector::Selector,
 };
@@ -56,16 +54,11 @@ pub(super) fn reads() -> Vec<Route> {
             let Some(selector) = selector else { return Ok(Plan::call(calls::ListJobs {})) };
             Document(select_jobs(c, &selector).await?)
         }),
-        route!(GET "/v1/jobs/{owner}/{name}", "Describes a job; the owner `-` means the caller", () -> JobDetails,
-            |c| calls::ShowJob { job: c.job()? }).hides_env(),
-        route!(GET "/v1/jobs/{owner}/{name}/versions", "Lists the versions of a job", () -> List<HistoryItem>,
-            |c| calls::ListVersions { job: c.job()? }).hides_env(),
-        route!(GET "/v1/jobs/{owner}/{name}/watch", "Follows a job until it is settled", () -> JobDetails,
-            |c| calls::Watch { job: c.job()? }).hides_env().streams(),
-        route!(GET "/v1/jobs/{owner}/{name}/why", "Explains why tasks of a job do not run", () -> WhyJob,
-            |c| calls::ExplainJob { job: c.job()? }),
-        route!(GET "/v1/domains", "Lists domains and the state of their certificates", () -> List<DomainRoute>,
-            |_| calls::ListDomains {}),
+        Route::get::<calls::ShowJob>("/v1/jobs/{owner}/{name}").hides_env(),
+        Route::get::<calls::ListVersions>("/v1/jobs/{owner}/{name}/versions").hides_env(),
+        Route::get::<calls::Watch>("/v1/jobs/{owner}/{name}/watch").hides_env().streams(),
+        Route::get::<calls::ExplainJob>("/v1/jobs/{owner}/{name}/why"),
+        Route::get::<calls::ListDomains>("/v1/domains"),
         route!(GET "/v1/tasks", "Lists tasks", (
             job: Option<JobText>,
             /// Returns only tasks of jobs with matching labels.
@@ -75,10 +68,8 @@ pub(super) fn reads() -> Vec<Route> {
             let Some(selector) = selector else { return Ok(Plan::call(call)) };
             Document(select_tasks(c, call, &selector).await?)
         }),
-        route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}", "Describes a task", () -> Single<Task>,
-            |c| calls::ShowTask { job: c.job()?, index: c.path("index")? }),
-        route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/why", "Explains why a task does not run",
-            () -> Single<Why>, |c| calls::ExplainTask { job: c.job()?, index: c.path("index")? }),
+        Route::get::<calls::ShowTask>("/v1/jobs/{owner}/{name}/tasks/{index}"),
+        Route::get::<calls::ExplainTask>("/v1/jobs/{owner}/{name}/tasks/{index}/why"),
         route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/logs", "Reads the output of a task", (
             /// Returns only this many lines from the end.
             tail: Option<u64>,
@@ -100,8 +91,7 @@ pub(super) fn reads() -> Vec<Route> {
             /// The minimum length of usage history for a recommendation.
             enough_ms: u64 = 3_600_000,
         ) -> Advice, |_| calls::Advise { job: job.map(Into::into), risk, enough_ms }),
-        route!(GET "/v1/volumes", "Lists volumes", () -> List<Volumes>,
-            |_| calls::ListVolumes {}),
+        Route::get::<calls::ListVolumes>("/v1/volumes"),
     ]
 }
 
@@ -131,13 +121,8 @@ pub(super) fn changes() -> Vec<Route> {
             owner: Option<String>,
         ) -> api::documents::change::StartedAll, |_| calls::StartAll { names, owner })
         .for_page(),
-        route!(POST "/v1/jobs/{owner}/{name}/stop-here", "Stops a job's tasks on this node, without the placer", (
-            /// Stops only the task with this index.
-            index: Option<u32>,
-        ) -> api::documents::change::StoppedHere, |c| calls::StopHere { job: c.job()?, index }),
-        route!(POST "/v1/jobs/{owner}/{name}/trigger", "Starts a run of a job with a schedule", () -> Changed,
-            |c| calls::Trigger { job: c.job()? })
-        .with_whatif(),
+        Route::post::<calls::StopHere>("/v1/jobs/{owner}/{name}/stop-here"),
+        Route::post::<calls::Trigger>("/v1/jobs/{owner}/{name}/trigger").with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/pause", "Pauses an update or a schedule", () -> Changed,
             |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Pause })
         .with_whatif(),
@@ -155,17 +140,14 @@ pub(super) fn changes() -> Vec<Route> {
             to: Option<u64>,
         ) -> Changed, |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Rollback { to } })
         .with_whatif(),
-        route!(DELETE "/v1/jobs/{owner}/{name}", "Removes a job that has ended", () -> Changed,
-            |c| calls::DeleteJob { job: c.job()? }),
+        Route::delete::<calls::DeleteJob>("/v1/jobs/{owner}/{name}"),
         route!(DELETE "/v1/jobs/{owner}/{name}/tasks/{index}/volumes", "Deletes the volumes of a task", (
             /// Deletes only the volume with this name.
             volume: Option<String>,
             /// Deletes only the volumes on the given node.
             on: Option<String>,
         ) -> VolumesRemoved, |c| calls::RemoveVolumes { job: c.job()?, index: c.path("index")?, name: volume, on, dry_run: false }),
-        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/start-empty", "Gives a task empty volumes, and keeps the old volumes under another name",
-            () -> VolumesRenamed,
-            |c| calls::StartEmpty { job: c.job()?, index: c.path("index")? }),
+        Route::post::<calls::StartEmpty>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/start-empty"),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/rename", "Reassigns the volumes of a task to another task", (
             /// The name of the other task's job, which has the same owner.
             to_job: String,

@@ -1,18 +1,12 @@
 //! Secrets. No route reveals a secret's value.
 
-use api::{
-    Secret, calls,
-    documents::{
-        List,
-        secrets::{KnownSecret, SecretChanged},
-    },
-};
+use api::{Secret, calls, documents::secrets::SecretChanged};
 
 use crate::route::{Route, route};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        route!(GET "/v1/secrets", "Lists secrets, without their values", () -> List<KnownSecret>, |_| calls::ListSecrets {}),
+        Route::get::<calls::ListSecrets>("/v1/secrets"),
         route!(POST "/v1/secrets/{owner}/{name}", "Creates a secret, or gives it a new value", (
             /// The secret's value, up to 1 MiB.
             value: String,
@@ -22,7 +16,6 @@ pub(super) fn routes() -> Vec<Route> {
             let value = if base64 { Secret(value) } else { Secret::encode(value.as_bytes()) };
             calls::SetSecret { secret: c.job()?, value, by_run: false }
         }),
-        route!(DELETE "/v1/secrets/{owner}/{name}", "Deletes a secret that no job needs", () -> SecretChanged,
-            |c| calls::RemoveSecret { secret: c.job()? }),
+        Route::delete::<calls::RemoveSecret>("/v1/secrets/{owner}/{name}"),
     ]
 }

@@ -93,9 +93,7 @@ pub(super) fn routes() -> Vec<Route> {
         })
         .dry_run::<Diff>()
         .for_page(),
-        route!(POST "/v1/jobs/{owner}/{name}/autoscale", "Lets a pinned count follow the load again",
-            (read: Option<ReadVersion>) -> Changed, |c| calls::UnpinCount { job: c.job()?, read })
-        .for_page(),
+        Route::post::<calls::UnpinCount>("/v1/jobs/{owner}/{name}/autoscale").for_page(),
     ]
 }
 

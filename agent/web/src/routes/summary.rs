@@ -2,10 +2,7 @@
 
 use api::{
     calls,
-    observe::{
-        problems::Problems,
-        summary::{CellSummary, FoundJobs, JobFilter, JobOverview, NodeOverview},
-    },
+    observe::summary::{FoundJobs, JobFilter},
 };
 use model::job::Band;
 
@@ -13,8 +10,8 @@ use crate::route::{Route, route};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        route!(GET "/v1/problems", "Lists all problems, worst first", () -> Problems, |_| calls::ListProblems {}),
-        route!(GET "/v1/summary", "Summarizes the cell", () -> CellSummary, |_| calls::SummarizeCell {}),
+        Route::get::<calls::ListProblems>("/v1/problems"),
+        Route::get::<calls::SummarizeCell>("/v1/summary"),
         route!(GET "/v1/summary/jobs", "Finds jobs, worst first", (
             /// Returns only jobs whose `OWNER/NAME` contains this text.
             search: Option<String>,
@@ -22,11 +19,7 @@ pub(super) fn routes() -> Vec<Route> {
             /// Returns only jobs that are affected by a problem.
             troubled: bool = false,
         ) -> FoundJobs, |_| calls::FindJobs { filter: JobFilter { search, band, troubled } }),
-        route!(GET "/v1/summary/jobs/{owner}/{name}", "Summarizes a job", (
-            /// The index of a task that must be included in the list.
-            index: Option<u32>,
-        ) -> JobOverview, |c| calls::SummarizeJob { job: c.job()?, index }),
-        route!(GET "/v1/summary/nodes/{node}", "Summarizes a node", () -> NodeOverview,
-            |c| calls::SummarizeNode { node: c.path("node")? }),
+        Route::get::<calls::SummarizeJob>("/v1/summary/jobs/{owner}/{name}"),
+        Route::get::<calls::SummarizeNode>("/v1/summary/nodes/{node}"),
     ]
 }

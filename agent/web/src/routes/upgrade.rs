@@ -6,7 +6,7 @@ use crate::route::{Route, route};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        route!(GET "/v1/upgrade", "Shows the latest upgrade of the agents", () -> Upgrade, |_| calls::ShowUpgrade {}),
+        Route::get::<calls::ShowUpgrade>("/v1/upgrade"),
         route!(POST "/v1/upgrade/abort", "Aborts the upgrade of the agents", () -> Upgrade,
             |_| calls::ControlUpgrade { step: UpgradeCall::Abort }),
         route!(POST "/v1/upgrade/finish", "Raises the ledger's level; afterwards no downgrade is possible", () -> Upgrade,

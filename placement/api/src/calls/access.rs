@@ -152,6 +152,7 @@ calls! {
         band: Band,
         limits: Resources [MAX_RIGHTS],
         until_ms: Option<u64>,
+        /// Sets the quota even if it exceeds the cell's capacity.
         force: bool,
     } -> QuotaChange {
         route: Change,

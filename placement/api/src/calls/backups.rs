@@ -50,9 +50,9 @@ calls! {
     pub struct RestoreVolumes {
         job: JobName,
         index: u32,
-        /// A prefix of the id. Defaults to the newest.
+        /// A prefix of the backup's id. Defaults to the newest backup.
         backup: Option<String> [MAX_HASH],
-        /// Defaults to the node that has the volumes, or else to the receiving node.
+        /// The node to restore to. Defaults to the node that has the volumes, or else to the receiving node.
         on: Option<String> [MAX_NAME],
         /// Overwrites existing volumes.
         replace: bool,
@@ -98,7 +98,7 @@ calls! {
 
     /// Streams a snapshot from the store.
     pub struct FetchSnapshot {
-        /// A prefix of the id. Defaults to the newest.
+        /// A prefix of the snapshot's id. Defaults to the newest snapshot.
         id: Option<String> [MAX_HASH],
     } -> SnapshotPart {
         route: Stream<SnapshotPart>,
@@ -132,7 +132,7 @@ calls! {
         uses_sealed_values: true,
     }
 
-    /// Describes the store.
+    /// Describes the backup store.
     pub struct ShowStore {} -> Store {
         route: Direct,
         verb: Verb::new("volume store show", Need::Admin, Audited::IfDenied),
@@ -153,7 +153,7 @@ calls! {
         uses_sealed_values: true,
     }
 
-    /// Forgets the store. The backups stay in it.
+    /// Unsets the backup store, without deleting its backups.
     pub struct RemoveStore {} -> Store {
         route: Change,
         verb: Verb::new("volume store rm", Need::Admin, Audited::AtEnd),

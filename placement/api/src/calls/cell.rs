@@ -102,7 +102,7 @@ calls! {
 
     /// Stops everything that the placer does on its own.
     pub struct Freeze {
-        /// `None` freezes the cell until [`Thaw`].
+        /// How long the freeze lasts. Without a limit, it lasts until the cell is thawed.
         for_ms: Option<u64>,
     } -> FreezeChanged {
         route: Change,

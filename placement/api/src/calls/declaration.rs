@@ -2,7 +2,9 @@
 
 use std::any::Any;
 
-use serde::Serialize;
+use model::error::Refusal;
+use schemars::JsonSchema;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Call,
@@ -19,6 +21,36 @@ pub trait Declaration: Rules + Clone + Into<Call> {
     type Response: Serialize + Send + 'static;
     /// Which node handles the call.
     type Route: Route;
+    /// The call's doc comment, as one line.
+    const ABOUT: &'static str;
+
+    /// Passes each field's name, doc comment and type to `visitor`.
+    fn visit_fields(visitor: &mut impl FieldVisitor);
+
+    /// Builds the call from the values of its fields.
+    ///
+    /// # Errors
+    /// Returns the error for the first field that is missing or invalid.
+    fn from_fields(source: &impl FieldSource) -> Result<Self, Refusal>;
+}
+
+/// Receives the declarations of a call's fields. The HTTP API derives the parameters of a route from them.
+pub trait FieldVisitor {
+    /// Receives a field of the type `T`.
+    fn visit_field<T: DeserializeOwned + JsonSchema + 'static>(
+        &mut self,
+        name: &'static str,
+        about: &'static str,
+    );
+}
+
+/// Supplies the values of a call's fields, for example from an HTTP request.
+pub trait FieldSource {
+    /// Returns the value of a field.
+    ///
+    /// # Errors
+    /// Fails if the value is missing or is not a `T`.
+    fn field<T: DeserializeOwned + 'static>(&self, name: &str) -> Result<T, Refusal>;
 }
 
 /// The parts of a declaration that do not depend on the call's fields.
@@ -129,7 +161,8 @@ pub trait Accept<V: Visitor> {
 /// }
 /// ```
 ///
-/// All fields are public. A text or a list does not compile without a limit in brackets: see `bounds::Bounded`.
+/// All fields are public. A text or a list does not compile without a limit in brackets: see `bounds::Bounded`. The doc
+/// comments of the fields, and the first sentence of the call's, also appear in the description of the HTTP API.
 ///
 /// `route` and `verb` are required. The optional keys follow in this order: `other_verbs`, `action`, `events`, `dry_run`,
 /// `on_worker`, `on_removed_node`, `is_large`, `images`, `uses_sealed_values`. [`Metadata`] and [`Rules`] explain them;
@@ -139,9 +172,13 @@ macro_rules! calls {
         $(#[$group_attribute:meta])*
         pub enum $group:ident;
         $(
-            $(#[$attribute:meta])*
+            $(#[doc = $about:literal])+
             pub struct $name:ident {
-                $($(#[$field_attribute:meta])* $field:ident: $type:ty $([$limit:expr])?,)*
+                $(
+                    $(#[doc = $field_about:literal])*
+                    $(#[serde $field_serde:tt])*
+                    $field:ident: $type:ty $([$limit:expr])?,
+                )*
             } -> $response:ty {
                 route: $route:ty,
                 verb: $verb:expr,
@@ -189,10 +226,10 @@ macro_rules! calls {
         }
 
         $(
-            $(#[$attribute])*
+            $(#[doc = $about])+
             #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
             pub struct $name {
-                $($(#[$field_attribute])* pub $field: $type,)*
+                $($(#[doc = $field_about])* $(#[serde $field_serde])* pub $field: $type,)*
             }
 
             impl $name {
@@ -214,9 +251,19 @@ macro_rules! calls {
                 }
             }
 
+            #[allow(unused_variables, reason = "some calls have no fields")]
             impl super::Declaration for $name {
                 type Response = $response;
                 type Route = $route;
+                const ABOUT: &'static str = concat!($($about),+);
+
+                fn visit_fields(visitor: &mut impl super::FieldVisitor) {
+                    $(visitor.visit_field::<$type>(stringify!($field), concat!($($field_about),*));)*
+                }
+
+                fn from_fields(source: &impl super::FieldSource) -> Result<Self, model::error::Refusal> {
+                    Ok(Self { $($field: source.field(stringify!($field))?,)* })
+                }
             }
 
             impl super::Rules for $name {

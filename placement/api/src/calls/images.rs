@@ -59,7 +59,7 @@ calls! {
         action: |call, action| action.with(&call.name),
     }
 
-    /// Loads images from an archive or a directory on the receiving node.
+    /// Loads images from an archive or a directory on the receiving node, which requires root there.
     pub struct LoadImage {
         /// An absolute path.
         path: String [MAX_PATH],
@@ -96,6 +96,7 @@ calls! {
     pub struct LogInToRegistry {
         registry: String [MAX_REGISTRY],
         user: String [MAX_USER],
+        /// The user's password or access token.
         password: Secret [MAX_PASSWORD],
     } -> RegistryLogin {
         route: Direct,

@@ -153,6 +153,7 @@ calls! {
     /// Stops the receiving node's copies of a job or a task, without the placer.
     pub struct StopHere {
         job: JobName,
+        /// Stops only the task with this index.
         index: Option<u32>,
     } -> StoppedHere {
         route: Direct,
