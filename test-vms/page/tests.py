@@ -34,8 +34,9 @@ def setUpModule():
     global browser
     talker = {"image": "file:///bin/busybox", "ports": [], "command": ["/busybox", "sh", "-c", TALK.replace("$", "$$")]}
     LAB.run(service("talker", talker | {"env": {"MARKUP": HOSTILE, "TOKEN": "secret-value"}}), "--wait")
-    gate = {"http": "/metrics", "port": "http", "metric": "http_requests_total", "above": 1_000_000, "for": "1s"}
-    LAB.run(service("web", count=2, update={"stages": [1, "approve"], "watch": "2s", "gate": gate}), "--wait")
+    metrics = {"metrics": {"http": "/metrics", "port": "http"}}
+    gate = {"metric": "http_requests_total", "above": 1_000_000, "for": "1s"}
+    LAB.run(service("web", metrics, count=2, update={"stages": [1, "approve"], "watch": "2s", "gate": gate}), "--wait")
     LAB.run(service("picky", require=["disk=ssd"]))
     LAB.covey("set", "web", "task.env.NEW=yes")
     # So that the view of h1 has the name of talker, wherever that runs.

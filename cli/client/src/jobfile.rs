@@ -12,7 +12,7 @@ use std::{
 };
 
 use jobtext::{blame, parse_text, parts, toml};
-use model::job::{DocumentError, Job, monitoring::AlertFile};
+use model::job::{DocumentError, Job, document::reject_removed_keys, monitoring::AlertFile};
 use serde_json::Value;
 
 use self::readable::Readable;
@@ -134,6 +134,7 @@ fn parse_in(
     sets: &[DocumentOverride],
 ) -> Result<JobFile, JobFileError> {
     let (mut document, located) = parse_text(file, text)?;
+    reject_removed_keys(&document).map_err(&located)?;
     if let Some(directory) = directory {
         files::read_all(&mut document, directory, readable).map_err(&located)?;
     }

@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, HashMap},
 };
 
-use model::job::Job;
+use model::job::{Job, document::reject_removed_keys};
 use serde_json::{Map, Value as Json, json};
 use starlark::{
     PrintHandler,
@@ -259,7 +259,7 @@ impl Run<'_> {
         let name = document.get("name").and_then(Json::as_str).unwrap_or("?").to_owned();
         let is_known = state.jobs.iter().any(|job| job.get("name").and_then(Json::as_str) == Some(&name));
         let value = Json::Object(document);
-        if let Err(error) = Job::from_submission(&value) {
+        if let Err(error) = reject_removed_keys(&value).and_then(|()| Job::from_submission(&value)) {
             let (place, calls) = locate(calls, &error);
             let message = format!("job `{name}`: {}", error.message);
             state.problems.push(Problem { message, hint: error.hint, place, calls });

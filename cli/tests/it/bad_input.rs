@@ -189,7 +189,8 @@ fn a_health_check_that_times_out_restarts_the_task_and_is_named() {
 #[test]
 fn doctor_reports_what_a_node_cannot_measure() {
     let node = Node::start(CAPACITY);
-    let signal = "signal = { http = \"/nope\", port = \"http\", metric = \"x\", above = 1, for = \"1s\" }";
+    let signal = "metrics = { http = \"/nope\", port = \"http\", interval = \"1s\" }\n\
+                  signal = { metric = \"x\", above = 1, for = \"1s\" }";
     node.run_job(&format!("band = \"production\"\n{WEB}{signal}\n"));
     let about = |warning: &&Value| {
         warning["text"].as_str().is_some_and(|text| text.contains("the signal of root/web/0 cannot be read"))

@@ -5,7 +5,7 @@ use api::documents::{
     volumes::Volumes,
 };
 use compose::{HeldVolume, Message, Place, Stack};
-use model::job::{Job, PathSegment, stack::STACK_LABEL};
+use model::job::{Job, PathSegment, document::reject_removed_keys, stack::STACK_LABEL};
 
 use crate::{error::JobFileError, excerpt::Excerpt};
 
@@ -41,7 +41,8 @@ pub fn check_names(stack: &Stack, jobs: &[JobSummary]) -> Result<(), JobFileErro
 /// Validates the documents as a node would. `counts` selects the top-level keys whose errors are reported.
 pub fn check(stack: &Stack, counts: impl Fn(&str) -> bool) -> Result<(), Vec<JobFileError>> {
     let invalid = |job: &compose::Job| {
-        let error = Job::from_submission(&job.document).err()?;
+        let error =
+            reject_removed_keys(&job.document).and_then(|()| Job::from_submission(&job.document)).err()?;
         let step = |step: &PathSegment| match step {
             PathSegment::Key(key) => key.clone(),
             PathSegment::Index(index) => index.to_string(),

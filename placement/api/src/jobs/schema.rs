@@ -18,9 +18,6 @@ fn table(keys: &Keys, inherited: Option<Constraint>) -> Value {
     let property = |key: &Key| {
         let mut schema = value(key.form, key.constraint.or(inherited));
         schema["description"] = key.about.into();
-        if key.is_superseded {
-            schema["deprecated"] = true.into();
-        }
         (key.name.to_owned(), schema)
     };
     let required: Vec<&str> = keys.known.iter().filter(|key| key.required).map(|key| key.name).collect();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use model::job::{
     DocumentError, Job, PathSegment,
-    document::{HIDDEN, hide_env},
+    document::{HIDDEN, hide_env, reject_removed_keys},
 };
 use serde_json::Value;
 
@@ -86,6 +86,7 @@ fn read_one(text: &str, current: &mut BTreeMap<String, Value>) -> Result<Value, 
     let (mut document, located) = parse_text("", text)?;
     let old = document["name"].as_str().and_then(|name| current.remove(name));
     restore_hidden(&mut document, &mut old.unwrap_or_default());
+    reject_removed_keys(&document).map_err(&located)?;
     let job = Job::from_submission(&document).map_err(&located)?;
     if let Some(message) = file_image_error(&job) {
         let error = error_at(&["task", "image"], message);

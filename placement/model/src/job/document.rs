@@ -40,7 +40,7 @@ use super::{
 
 pub use self::hidden::{CONTENT_KEYS, HIDDEN};
 pub use self::identity::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE, identity_in};
-pub use self::monitoring::{has_metrics, rules_in};
+pub use self::monitoring::{has_metrics, reject_removed_keys, rules_in};
 pub use self::stored::StoredJob;
 pub use self::task::files::MAX_FILES;
 pub use self::{

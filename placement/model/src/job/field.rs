@@ -149,11 +149,21 @@ impl<'a> Field<'a> {
 
     /// A table with a fixed set of keys.
     pub(super) fn table(&self, keys: &Keys) -> Result<Table<'a>, DocumentError> {
+        self.table_allowing(keys, &[])
+    }
+
+    /// A table that may also have `removed` keys, which job files have lost but stored jobs may still use.
+    pub(super) fn table_allowing(&self, keys: &Keys, removed: &[&str]) -> Result<Table<'a>, DocumentError> {
         let map = self.value.as_object().ok_or_else(|| self.mistyped("a table"))?;
-        match map.iter().find(|(key, _)| !keys.knows(key)) {
+        match map.iter().find(|(key, _)| !keys.knows(key) && !removed.contains(&key.as_str())) {
             Some((key, value)) => Err(keys.refuse(key, &self.child(key, value))),
             None => Ok(Table(self.clone())),
         }
+    }
+
+    /// The value of a key, if this is a table that has it.
+    pub(super) fn get(&self, key: &str) -> Option<Field<'a>> {
+        Some(self.child(key, self.value.get(key)?))
     }
 
     fn child(&self, key: &str, value: &'a Value) -> Field<'a> {
@@ -163,7 +173,7 @@ impl<'a> Field<'a> {
 
 impl<'a> Table<'a> {
     pub(super) fn get(&self, key: &str) -> Option<Field<'a>> {
-        Some(self.0.child(key, self.0.value.get(key)?))
+        self.0.get(key)
     }
 
     /// Reads the key into `place`, if the table has it.
@@ -249,7 +259,7 @@ impl Keys {
             return mistake.hint.to_string();
         }
         let (others, where_to) = self.elsewhere;
-        let names: Vec<&str> = self.current().map(|known| known.name).collect();
+        let names: Vec<&str> = self.known.iter().map(|known| known.name).collect();
         let usual = USUAL_KEYS.iter().find(|(tried, ours)| *tried == key && self.knows(ours));
         match (others.knows(key), usual.map(|(_, ours)| *ours).or_else(|| nearest(key, &names))) {
             (true, _) => where_to.to_string(),

@@ -44,9 +44,6 @@ pub struct Key {
     /// Whether the key belongs to the job and not to a version. Changing it creates no new version, and a rollback keeps its value.
     /// Only keys of [`JOB`] can be job settings.
     pub is_job_setting: bool,
-    /// Whether the key is only accepted so that job files of covey 1.0 keep working. The reference and the
-    /// suggestions leave it out, and the schema marks it as deprecated.
-    pub is_superseded: bool,
 }
 
 /// What the schema checks in addition to a value's form. It must allow every value that the parser accepts.
@@ -98,16 +95,7 @@ pub enum Form {
 }
 
 const fn key(name: &'static str, form: Form, about: &'static str) -> Key {
-    Key {
-        name,
-        form,
-        constraint: None,
-        about,
-        required: false,
-        level: FIRST_LEVEL,
-        is_job_setting: false,
-        is_superseded: false,
-    }
+    Key { name, form, constraint: None, about, required: false, level: FIRST_LEVEL, is_job_setting: false }
 }
 
 const fn required(name: &'static str, form: Form, about: &'static str) -> Key {
@@ -116,10 +104,6 @@ const fn required(name: &'static str, form: Form, about: &'static str) -> Key {
 
 const fn job_setting(name: &'static str, form: Form, about: &'static str) -> Key {
     Key { is_job_setting: true, ..key(name, form, about) }
-}
-
-const fn superseded(name: &'static str, form: Form, about: &'static str) -> Key {
-    Key { is_superseded: true, ..key(name, form, about) }
 }
 
 /// The level of the keys that covey 2.0.0 knows.
@@ -141,11 +125,6 @@ impl Key {
 }
 
 impl Keys {
-    /// Returns the keys that users are told about, which leaves out the superseded ones.
-    pub fn current(&self) -> impl Iterator<Item = &Key> {
-        self.known.iter().filter(|key| !key.is_superseded)
-    }
-
     /// Returns the highest level of the keys in `table` and in the tables below it. Unknown keys are left to the parser.
     pub fn level_of(&self, table: &Value) -> u32 {
         let level = |key: &Key| table.get(key.name).map(|value| key.level.max(key.form.level_of(value)));
@@ -177,8 +156,6 @@ impl Form {
 }
 
 const TEXTS: Form = Form::List(&Form::Text);
-const OWN_HTTP: Key = superseded("http", Form::Text, "Use `http` in `task.metrics` instead.");
-const OWN_PORT: Key = superseded("port", Form::Amount, "Use `port` in `task.metrics` instead.");
 
 pub static TASK: Keys = Keys {
     known: &[
@@ -432,8 +409,6 @@ pub(super) static GATE: Keys = Keys {
     known: &[
         monitoring::ERRORS,
         monitoring::LATENCY,
-        OWN_HTTP,
-        OWN_PORT,
         key(
             "metric",
             Form::Text,
@@ -606,8 +581,6 @@ pub(super) static SIGNAL: Keys = task_subtable(&[
         Form::Choice(&["cpu", "memory", "io"]),
         "Share of time in which the task waits for this resource, in percent.",
     ),
-    OWN_HTTP,
-    OWN_PORT,
     key(
         "metric",
         Form::Text,

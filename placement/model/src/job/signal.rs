@@ -28,7 +28,7 @@ pub enum SignalSource {
     /// The largest value of `metric` in the response from the task's Prometheus endpoint.
     #[display("{metric}")]
     Metric {
-        /// Replaces the endpoint of `task.metrics`. Only job files in the style of covey 1.0 have one.
+        /// Replaces the endpoint of `task.metrics`. Job files can no longer set it, but jobs from covey 2.0.0 may have one.
         #[serde(flatten)]
         endpoint: Option<Endpoint>,
         metric: String,

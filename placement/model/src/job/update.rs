@@ -104,7 +104,7 @@ pub struct ProxyGate {
 /// Judges a new version by a metric of its own tasks (`update.gate`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Gate {
-    /// Replaces the endpoint of `task.metrics`. Only job files in the style of covey 1.0 have one.
+    /// Replaces the endpoint of `task.metrics`. Job files can no longer set it, but jobs from covey 2.0.0 may have one.
     #[serde(flatten)]
     pub endpoint: Option<Endpoint>,
     /// The selector, as the user wrote it. A node that runs another version of covey may fail to parse it,

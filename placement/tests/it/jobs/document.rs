@@ -5,7 +5,7 @@ use model::{
     ids::JobKey,
     job::{
         Band, Job, Kind, PathSegment,
-        document::{set_count, with_job_settings},
+        document::{reject_removed_keys, set_count, with_job_settings},
         keys::JOB,
     },
     resources::{CPU, DISK, MEMORY},
@@ -64,6 +64,28 @@ fn bad_documents() {
         let hint = error.hint.map(|hint| format!("  hint: {hint}\n")).unwrap_or_default();
         format!("  at:{path}\n  {}\n{hint}", error.message)
     });
+}
+
+#[test]
+fn only_a_stored_gate_or_signal_may_have_its_own_endpoint() {
+    let own = json!({"http": "/metrics", "port": "http", "metric": "m", "above": 1});
+    let task = json!({"image": "a", "ports": ["http"]});
+    for (document, key) in [
+        (json!({"name": "web", "task": task, "update": {"gate": own}}), "update.gate.http"),
+        (
+            json!({"name": "web", "task": {"image": "a", "ports": ["http"], "signal": own}}),
+            "task.signal.http",
+        ),
+        (
+            json!({"name": "web", "task": task, "override": [{"index": [0], "signal": own}]}),
+            "override[0].signal.http",
+        ),
+    ] {
+        let error = reject_removed_keys(&document).unwrap_err();
+        assert_eq!(error.message, format!("`{key}` belongs in `task.metrics`"));
+        Job::from_submission(&document).unwrap();
+    }
+    reject_removed_keys(&json!({"name": "web", "task": task})).unwrap();
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn only(keys: &Keys, names: &[&str]) -> Vec<Key> {
 }
 
 fn except(keys: &Keys, names: &[&str]) -> Vec<Key> {
-    keys.current().filter(|key| !names.contains(&key.name)).copied().collect()
+    keys.known.iter().filter(|key| !names.contains(&key.name)).copied().collect()
 }
 
 fn section(text: &mut String, title: &str, keys: Vec<Key>) {
@@ -126,7 +126,7 @@ fn nested_sections(text: &mut String, keys: &Keys) {
             "ready" | "memory" => continue,
             name => format!("`{name}`"),
         };
-        section(text, &title, keys.current().copied().collect());
+        section(text, &title, keys.known.to_vec());
         nested_sections(text, keys);
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use super::{
     DAY_MS, MAX_MEMORY, bytes, duration,
-    monitoring::own_endpoint,
+    monitoring::{OWN_ENDPOINT, own_endpoint},
     task::{MAX_DISK, command, env},
     unique,
 };
@@ -73,10 +73,10 @@ fn io(f: &Field<'_>) -> Result<Io, DocumentError> {
 const MAX_ABOVE: u64 = 1 << 53;
 
 fn signal(f: &Field<'_>) -> Result<Signal, DocumentError> {
-    let table = f.table(&SIGNAL)?;
+    let table = f.table_allowing(&SIGNAL, OWN_ENDPOINT)?;
     let of = match (table.get("pressure"), table.get("metric")) {
         (Some(f), None) => {
-            table.refuse(&["http", "port"], "has no effect with `pressure`", "leave it out")?;
+            table.refuse(OWN_ENDPOINT, "has no effect with `pressure`", "leave it out")?;
             let resources = [
                 ("cpu", PressureResource::Cpu),
                 ("memory", PressureResource::Memory),

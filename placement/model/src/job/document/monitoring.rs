@@ -43,13 +43,36 @@ pub(super) fn metrics(table: &Table<'_>, task: &mut Template) -> Result<(), Docu
     check_port(table, task, "metrics", "asks", task.container.metrics.as_ref().map(|it| &*it.port))
 }
 
-/// Reads the superseded keys `http` and `port` of a gate or a signal.
+/// The keys with which a gate or a signal had an endpoint of its own, up to covey 2.0.0. Stored jobs keep them, because a move
+/// to `task.metrics` would make a new version and restart the tasks.
+pub(super) const OWN_ENDPOINT: &[&str] = &["http", "port"];
+
+/// Rejects the keys that job files can no longer have. The parsers still accept them, because `covey set` submits a job's
+/// stored document again.
+///
+/// # Errors
+/// Returns an error for the first `http` or `port` in a gate or a signal.
+pub fn reject_removed_keys(document: &Value) -> Result<(), DocumentError> {
+    let root = Field::root(document);
+    let overrides = root.get("override").and_then(|f| f.list("a list", usize::MAX).ok()).unwrap_or_default();
+    let signals = root.get("task").into_iter().chain(overrides).filter_map(|task| task.get("signal"));
+    let gate = root.get("update").and_then(|update| update.get("gate"));
+    for table in signals.chain(gate) {
+        if let Some(f) = OWN_ENDPOINT.iter().find_map(|key| table.get(key)) {
+            let hint = format!("remove `http` and `port` here, and {METRICS_HINT}");
+            return Err(f.key_error("belongs in `task.metrics`", &hint));
+        }
+    }
+    Ok(())
+}
+
+/// Reads the [`OWN_ENDPOINT`] of a stored gate or signal.
 pub(super) fn own_endpoint(table: &Table<'_>) -> Result<Option<Endpoint>, DocumentError> {
     if let (Some(f), Some(_)) = (table.get("http"), table.get("port")) {
         return Ok(Some(Endpoint { http: path(&f)?, port: port(table)? }));
     }
     table.refuse(
-        &["http", "port"],
+        OWN_ENDPOINT,
         "belongs in `task.metrics`",
         "remove it here, because covey reads the metric from `task.metrics`",
     )?;

@@ -2,7 +2,7 @@
 
 use super::{
     DAY_MS, MAX_COUNT, duration,
-    monitoring::{METRICS_HINT, own_endpoint},
+    monitoring::{METRICS_HINT, OWN_ENDPOINT, own_endpoint},
     task::consistency::suggest_port,
 };
 use crate::job::{
@@ -66,7 +66,7 @@ pub(super) fn policy(root: &Table<'_>, job: &Job) -> Result<UpdatePolicy, Docume
     table.read("rollback", &mut policy.rollback, Field::flag)?;
     table.read("start_first", &mut policy.start_first, Field::flag)?;
     if let Some(f) = table.get("gate") {
-        let table = f.table(&GATE)?;
+        let table = f.table_allowing(&GATE, OWN_ENDPOINT)?;
         let for_ms = table.get("for").map_or(Ok(10_000), |f| duration(&f, 0..=MAX_GATE_FOR_MS))?;
         policy.proxy_gate = proxy_limits(&table)?.map(|limits| ProxyGate { limits, for_ms });
         if policy.proxy_gate.is_some() && for_ms >= policy.deadline_ms {

@@ -22,9 +22,10 @@ const MAX_SECONDS_PLACER: f64 = 35.0;
 #[ignore = "slow: run by make long"]
 fn a_gate_rolls_back_a_version_that_responds_with_errors() {
     let cell = &Cell::new("long-gate", 5);
-    let gate = "gate = { http = \"/metrics\", port = \"http\", metric = 'http_requests_total{code=~\"5..\"}', \
+    let gate = "gate = { metric = 'http_requests_total{code=~\"5..\"}', \
                 of = \"http_requests_total\", above = \"5%\", for = \"10s\" }\n";
-    let update = format!("[update]\nwatch = \"30s\"\n{gate}");
+    let metrics = "[task.metrics]\nhttp = \"/metrics\"\nport = \"http\"\n";
+    let update = format!("[update]\nwatch = \"30s\"\n{gate}{metrics}");
     let begin = |number, version| cell.submit("h1", &file(cell, "web", number, version, &update));
     begin(0, Version::Good);
     wait_passed(cell, "web");
