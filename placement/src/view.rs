@@ -18,8 +18,9 @@ use model::{
         eligibility::{ROLE, WORKER},
     },
     mirror::{CopyReport, MirrorId},
-    node::{Allocations, NodeFinding, NodeInfo, SLOW_NODE},
+    node::{Allocations, NodeInfo},
     preemption::Victim,
+    problem::{Problem, ProblemKind},
     resources::Resources,
     sizing::Size,
     task::{Cause, GateReport, GateVerdict, Report, gang::GangPhase},
@@ -351,9 +352,9 @@ impl NodeView {
         }
     }
 
-    /// Returns the finding with which the node reported itself as slow, if any.
-    pub fn slowness(&self) -> Option<&NodeFinding> {
-        self.info.as_ref()?.findings.iter().find(|finding| finding.kind == SLOW_NODE)
+    /// Returns the problem with which the node reported itself as slow, if any.
+    pub fn slowness(&self) -> Option<&Problem> {
+        self.info.as_ref()?.findings.iter().find(|problem| problem.kind == ProblemKind::SlowNode)
     }
 
     /// Whether the node's last report said that its machine is shutting down.

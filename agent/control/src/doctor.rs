@@ -137,21 +137,10 @@ pub async fn examine_cell(examiner: &Examiner) -> Doctor {
     let list = examiner.local_services.borrow().list.clone();
     let mut facts = CellFacts {
         this_node: cell.me(),
-        ledger: ledger.clone(),
-        ledger_level: ledger.level,
-        upgrade: ledger.upgrade.clone(),
-        promised: ledger.promised(),
-        roster: ledger.roster.iter().map(|(id, member)| (*id, member.name.clone())).collect(),
         voters: cell.ledger.voters(),
-        drained: ledger.roster.iter().filter(|(_, member)| member.draining).map(|(id, _)| *id).collect(),
-        unheard: ledger.unheard(),
-        held: ledger.recoveries.held.clone(),
-        missed_rotation: ledger.missed_rotation(),
         domains: Domains::of(&ledger, &list, examiner.identity.identity().cell),
-        about_ledger: core::ledger_findings(&ledger, clock::now().wall_ms),
-        workers: ledger.roster.keys().copied().filter(|node| ledger.is_worker(*node)).collect(),
         about_workers: core::workers::misplaced(&ledger),
-        ..CellFacts::default()
+        ..CellFacts::of_ledger(&ledger)
     };
     if cell.peers.is_worker_here() && !removed {
         facts.workers.insert(cell.me());
@@ -347,7 +336,7 @@ fn certificate_validity(data: &Path) -> Option<(u64, u64)> {
 }
 
 fn document(facts: &CellFacts) -> Doctor {
-    let findings: Vec<Finding> = diagnose(facts).into_iter().map(finding).collect();
+    let problems = diagnose(facts);
     let name = |node: &NodeId| facts.roster.get(node).cloned().unwrap_or_else(|| node.to_string());
     let pair = |from: &NodeDiagnosis, reach: &Reachability| {
         let relayed = from.relayed_paths().iter().find(|path| path.node == reach.node);
@@ -373,22 +362,12 @@ fn document(facts: &CellFacts) -> Doctor {
     };
     Doctor {
         ledger_level: facts.ledger_level,
-        healthy: !findings.iter().any(|finding| finding.severity.is(document::Severity::Wrong)),
+        healthy: !problems.iter().any(|problem| problem.severity.is_problem()),
         tolerance: None,
         nodes: nodes(facts),
         pairs: pairs.collect(),
-        list: documents::list(facts.now_ms, coverage, findings),
+        list: documents::list(facts.now_ms, coverage, problems.into_iter().map(Finding::from).collect()),
     }
-}
-
-fn finding(found: core::Finding) -> Finding {
-    let severity = match found.severity {
-        core::Severity::Problem => document::Severity::Wrong,
-        core::Severity::Note => document::Severity::Note,
-        core::Severity::Hint => document::Severity::Hint,
-    };
-    let core::Finding { kind, nodes, text, means, hint, .. } = found;
-    Finding { severity: severity.into(), kind: kind.to_owned(), nodes, text, means, hint }
 }
 
 /// All members of the cell, by name.

@@ -14,7 +14,8 @@ use model::{
     job::{Band, Check, Health},
     mirror::CopyReport,
     network::NodeNetwork,
-    node::{FailureRecord, IndexVolumes, NodeFinding},
+    node::{FailureRecord, IndexVolumes},
+    problem::Problem,
     resources::Resources,
     task::{
         Cause, ResourcePressure, TaskSpec,
@@ -120,7 +121,7 @@ pub enum Event {
         obstacle: Option<String>,
     },
     /// The results of the node's self-check, as in `NodeInfo`.
-    FindingsChanged(Vec<NodeFinding>),
+    FindingsChanged(Vec<Problem>),
     /// The node's capacity changed.
     CapacityChanged(Resources),
     /// All devices that the node has now.

@@ -217,7 +217,10 @@ fn doctor_fails_if_there_are_problems_and_prints_one_document() {
     assert_eq!(fake.covey(&["doctor", "--json"]).json(), well);
     let done = fake.covey(&["doctor"]);
     assert_eq!((done.code, done.err.as_str()), (Some(1), "covey: the cell has 1 problem\n"));
-    assert!(done.out.contains("wrong: the clock of n1 is 60 min ahead\n  effect: m\n  fix: h\n"), "{done:?}");
+    assert!(
+        done.out.contains("broken: the clock of n1 is 60 min ahead\n  effect: m\n  fix: h\n"),
+        "{done:?}"
+    );
     let done = fake.covey(&["doctor", "--json"]);
     assert_eq!((done.code, done.json(), done.err.as_str()), (Some(1), ill, ""));
 }

@@ -155,14 +155,13 @@ fn told() -> Vec<PeerResponse> {
         shutting_down: false,
         disk_failed: false,
         network: Default::default(),
-        findings: vec![model::node::NodeFinding {
-            severity: Default::default(),
-            kind: "no_connection".into(),
-            text: "n1 does not reach n2".into(),
+        findings: vec![model::problem::Problem {
+            kind: model::problem::ProblemKind::NoConnection,
+            cause: "n1 does not reach n2".into(),
             hint: "let UDP through".into(),
             peer: Some(NodeId(2)),
-            tenant: None,
-            since_ms: 5,
+            since_ms: Some(5),
+            ..Default::default()
         }],
     };
     let own = NodeSnapshot {

@@ -11,6 +11,7 @@ use crate::{
     job::{Band, eligibility::ROLE},
     mirror::{CopyReport, MirrorId},
     network::NodeNetwork,
+    problem::{Problem, ProblemKind, Severity},
     resources::{CPU, MEMORY, Resources},
     task::symptom::Symptom,
 };
@@ -41,9 +42,6 @@ pub const DETECTED_LABELS: [&str; 16] = [
 /// The label with the `HOST:PORT` at which a node serves the HTTP API and the web UI.
 pub const HTTPS: &str = "net.https";
 
-/// The kind of the finding that a node has become slow.
-pub const SLOW_NODE: &str = "slow_node";
-
 /// Properties of a node that rarely change while its agent runs.
 #[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
 #[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
@@ -73,8 +71,10 @@ pub struct NodeInfo {
     pub mirror_obstacle: Option<String>,
     /// Tasks that failed repeatedly on this node, including those that have moved since. Each record expires.
     pub failures: Vec<FailureRecord>,
-    /// What the checks of `covey cell doctor` have found on this node. Placement uses only `SLOW_NODE`.
-    pub findings: Vec<NodeFinding>,
+    /// The problems that the node has found in its self-checks. Placement uses only `ProblemKind::SlowNode`.
+    #[serde(with = "crate::problem::report")]
+    #[schemars(with = "Vec<crate::problem::report::ReportedProblem>")]
+    pub findings: Vec<Problem>,
     /// Whether the machine is shutting down, so that the node stops its tasks and accepts no new ones. The
     /// next agent reports without the flag.
     pub shutting_down: bool,
@@ -90,71 +90,24 @@ const MAX_CAPACITY: [(&str, u64); 2] = [(CPU, 65_536_000), (MEMORY, 1 << 48)];
 
 impl NodeInfo {
     /// Sanitises a report for the placer. A node that reports an impossible capacity gets zero capacity and a
-    /// finding that explains why (PROTOCOL node-admits). `wall_ms` is in milliseconds since 1970.
+    /// problem that explains why (PROTOCOL node-admits). `wall_ms` is in milliseconds since 1970.
     pub fn sanitized(mut self, wall_ms: u64) -> NodeInfo {
         if let Some((resource, _)) = MAX_CAPACITY.iter().find(|(name, most)| self.capacity.get(name) > *most)
         {
             let amount = self.capacity.get(resource);
-            self.findings.push(NodeFinding {
-                severity: Severity::Problem,
-                kind: "capacity".into(),
-                text: format!(
-                    "{} reports a capacity that no machine has ({resource} {amount}), and gets no tasks",
-                    self.name
-                ),
-                hint: format!(
-                    "restart its agent with --capacity; if others may control it: covey node rm {} --force",
-                    self.name
-                ),
-                peer: None,
-                tenant: None,
-                since_ms: wall_ms,
-            });
+            let name = &self.name;
+            let cause = format!(
+                "{name} reports a capacity that no machine has ({resource} {amount}), and gets no tasks"
+            );
+            let hint = format!(
+                "restart its agent with --capacity; if others may control it: covey node rm {name} --force"
+            );
+            let problem = Problem::new(Severity::Broken, ProblemKind::Capacity, cause);
+            self.findings.push(Problem { hint, since_ms: Some(wall_ms), ..problem });
             self.capacity = Resources::new(0, 0);
         }
         self
     }
-}
-
-/// How serious a finding is. Worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Severity {
-    /// An operator should act.
-    #[default]
-    #[serde(rename = "wrong")]
-    Problem,
-    /// Worth knowing.
-    Note,
-    /// A possible improvement.
-    #[serde(other)]
-    Hint,
-}
-
-impl Severity {
-    pub fn is_problem(&self) -> bool {
-        *self == Severity::Problem
-    }
-}
-
-/// A result of a node's self-checks.
-#[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct NodeFinding {
-    #[serde(default, skip_serializing_if = "Severity::is_problem")]
-    pub severity: Severity,
-    /// One word, as in `covey cell doctor --json`.
-    pub kind: String,
-    pub text: String,
-    /// What the operator should do.
-    pub hint: String,
-    /// The peer that this node cannot reach. The finding applies only while the peer reports to the placer,
-    /// except that a `clock` finding applies only while it does not.
-    pub peer: Option<NodeId>,
-    /// The tenant who has reached a limit. The hint of such a finding is a command.
-    pub tenant: Option<String>,
-    /// When the finding first appeared, in milliseconds since 1970.
-    pub since_ms: u64,
 }
 
 /// The volumes of one index on a node.

@@ -6,7 +6,7 @@ use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::JobKey;
+use crate::{fix::Fix, ids::JobKey};
 
 /// A volume for which a task waits.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -43,19 +43,11 @@ pub enum Unavailability {
     WentBack,
 }
 
-/// One way to end the wait for a volume.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WayOut {
-    pub command: String,
-    /// What the command does, or when to use it.
-    pub text: String,
-}
-
 impl UnavailableVolume {
     /// What a user can do, the safest way first.
-    pub fn ways_out(&self) -> Vec<WayOut> {
+    pub fn ways_out(&self) -> Vec<Fix> {
         let UnavailableVolume { key, node, .. } = self;
-        let way = |command: String, text: String| WayOut { command, text };
+        let way = |command: String, text: String| Fix { command, text };
         let wait = match self.cause {
             Unavailability::OutOfSync | Unavailability::PartlyMirrored | Unavailability::CopyFailed => {
                 Some(way(

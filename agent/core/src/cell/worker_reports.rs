@@ -9,7 +9,8 @@ use model::{
     image::ARCH,
     job::Band,
     network::{MAX_MACHINE_ADDRESSES, MAX_ROUTES},
-    node::{Allocations, NodeFinding, NodeInfo, Severity},
+    node::{Allocations, NodeInfo},
+    problem::{Problem, ProblemKind, Severity},
     resources::{CPU, MEMORY, Resources},
     task::{
         Report,
@@ -157,11 +158,8 @@ impl Belief {
             *text = truncate(std::mem::take(text), MAX_TEXT_BYTES);
         }
         info.findings.truncate(MAX_FINDINGS);
-        for finding in &mut info.findings {
-            for text in [&mut finding.kind, &mut finding.text, &mut finding.hint]
-                .into_iter()
-                .chain(&mut finding.tenant)
-            {
+        for Problem { cause, hint, owner, topic, .. } in &mut info.findings {
+            for text in [cause, hint].into_iter().chain(owner).chain(topic) {
                 *text = truncate(std::mem::take(text), MAX_TEXT_BYTES);
             }
         }
@@ -176,16 +174,14 @@ impl Belief {
         }
     }
 
-    fn claims_more(&self, resource: &str, since_ms: u64) -> NodeFinding {
+    fn claims_more(&self, resource: &str, wall_ms: u64) -> Problem {
         let name = &self.member.name;
-        NodeFinding {
-            severity: Severity::Note,
-            kind: "capacity".into(),
-            text: format!("the worker {name} reports more {resource} than the cell counts for it"),
-            hint: format!("if it has that much: covey node capacity {name} RESOURCE=AMOUNT"),
-            peer: None,
-            tenant: None,
-            since_ms,
+        let cause = format!("the worker {name} reports more {resource} than the cell counts for it");
+        let hint = format!("if it has that much: covey node capacity {name} RESOURCE=AMOUNT");
+        Problem {
+            hint,
+            since_ms: Some(wall_ms),
+            ..Problem::new(Severity::Note, ProblemKind::Capacity, cause)
         }
     }
 

@@ -1,5 +1,8 @@
-//! The checks behind `covey cell doctor`. They diagnose a cell from the reports of its nodes, without doing any
-//! I/O. Each finding explains the impact and what to do.
+//! The checks of a cell and its nodes. They work on what the nodes have reported, without doing any I/O, and each
+//! problem explains its effect and what to do.
+//!
+//! `covey why` shows the results of `without_probes`, and those of each node's [`SelfCheck`]. `covey cell doctor` asks
+//! all nodes at once, and adds what only their responses can tell.
 
 mod alerts;
 mod backups;
@@ -7,13 +10,12 @@ mod brake;
 mod domains;
 mod memory;
 mod mesh;
-mod mirrors;
+pub(super) mod mirrors;
 mod network;
 mod node;
 mod own;
 mod quota;
 mod recovery;
-mod reported;
 mod rotation;
 mod services;
 pub mod tenants;
@@ -29,34 +31,31 @@ use std::{
 };
 
 use ledger::{Held, Ledger};
-use model::{ids::NodeId, resources::Resources};
-use serde::Serialize;
+use model::{
+    ids::NodeId,
+    problem::{Problem, ProblemKind, Severity},
+    resources::Resources,
+};
 use wire::diagnosis::NodeDiagnosis;
 
-pub use model::node::Severity;
 pub(crate) use model::util::text::list;
 
-pub(crate) use self::alerts::failing_receivers;
-pub(crate) use self::brake::brake_text;
+pub(crate) use self::brake::brake;
 pub use self::domains::{failing_domains, list_domains};
-pub(crate) use self::network::paths::RELAYED;
 pub use self::node::CANNOT_FORWARD_LOGS;
 pub use self::own::SelfCheck;
 pub(crate) use self::quota::unmet_promise;
-pub(crate) use self::reported::notes_of_cell;
-pub use self::rotation::rotation_findings;
+pub(crate) use self::rotation::rotation_findings;
 pub use self::services::name_findings;
+pub(crate) use self::voters::without_placer;
 
 /// What the node that runs the checks knows about the cell.
 #[derive(Debug, Default)]
 pub struct CellFacts {
     pub this_node: NodeId,
-    /// The jobs and quotas, for hints that change them.
     pub ledger: Arc<Ledger>,
     /// The level of the ledger.
     pub ledger_level: u32,
-    /// The newest upgrade of the agents.
-    pub upgrade: Option<Arc<ledger::Upgrade>>,
     /// The sum of all production and monitoring quotas.
     pub promised: Resources,
     /// The current time, in Unix milliseconds.
@@ -70,9 +69,7 @@ pub struct CellFacts {
     pub drained: BTreeSet<NodeId>,
     pub workers: BTreeSet<NodeId>,
     /// The results of the module `workers`.
-    pub about_workers: Vec<Finding>,
-    /// The result of [`ledger_findings`].
-    pub about_ledger: Vec<Finding>,
+    pub about_workers: Vec<Problem>,
     /// The nodes that have not returned since a recovery.
     pub unheard: BTreeSet<NodeId>,
     /// The changes that wait for an operator, by name.
@@ -92,88 +89,98 @@ pub struct CellFacts {
     /// The command that makes another node trust this node's authority. Set only if a recovery created that
     /// authority.
     pub trust_command: Option<String>,
-    /// The nodes that have missed a rotation.
-    pub missed_rotation: BTreeSet<NodeId>,
     pub domains: crate::network::domains::Domains,
 }
 
-/// One result of the checks, written for operators.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Finding {
-    pub severity: Severity,
-    /// A one-word, machine-readable identifier.
-    pub kind: &'static str,
-    pub nodes: Vec<String>,
-    pub text: String,
-    /// The consequence.
-    pub means: String,
-    /// What to do.
-    pub hint: String,
-}
-
-impl Finding {
-    /// Orders findings by severity, kind and subject.
-    fn sort_key(&self) -> (Severity, &str, &[String], &str) {
-        // Several nodes may have the same held change, and the finding names whichever reported it first.
-        let nodes = if self.kind == recovery::HELD { &[] } else { self.nodes.as_slice() };
-        (self.severity, self.kind, nodes, &self.text)
+/// The problems that follow from the ledger, and from the roles and versions of the nodes.
+pub(super) fn without_probes(facts: &CellFacts) -> Vec<Problem> {
+    let mut found = rotation_findings(&facts.ledger, facts.now_ms);
+    found.extend(alerts::alert_findings(&facts.ledger, facts.now_ms));
+    found.extend(backups::no_store(&facts.ledger));
+    found.extend(node::versions(facts));
+    recovery::recovery(facts, &mut found);
+    if facts.can_judge_others() {
+        voters::quorum(facts, &mut found);
+        voters::votes_at_risk(facts, &mut found);
+        voters::ledger_level(facts, &mut found);
+        found.extend(upgrade::failed(facts));
     }
-}
-
-/// The findings that need only the ledger.
-pub fn ledger_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
-    let mut found = rotation_findings(ledger, now_ms);
-    found.extend(alerts::alert_findings(ledger, now_ms));
-    found.extend(backups::no_store(ledger));
     found
 }
 
-/// All findings, the most severe first.
-pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
-    let mut found = Vec::new();
-    // Peers reject a node that was removed or has a wrong clock, so such a node cannot diagnose them.
-    let wrong_clock = network::own_clock(facts, &mut found);
-    // A worker does not query other nodes.
-    if !wrong_clock
-        && !facts.workers.contains(&facts.this_node)
-        && !facts.examined.get(&facts.this_node).is_some_and(|me| me.removed)
-    {
+/// All problems that `covey cell doctor` shows, the most severe first.
+pub fn diagnose(facts: &CellFacts) -> Vec<Problem> {
+    let mut found = without_probes(facts);
+    found.extend(network::own_clock(facts));
+    if facts.can_judge_others() {
         network::unresponsive_nodes(facts, &mut found);
-        voters::quorum(facts, &mut found);
         voters::placer(facts, &mut found);
-        voters::votes_at_risk(facts, &mut found);
-        voters::ledger_level(facts, &mut found);
         found.extend(upgrade::unfinished(facts));
-        found.extend(upgrade::failed(facts.upgrade.as_deref()));
         network::broken_connections(facts, &mut found);
         network::clocks(facts, &mut found);
         found.extend(network::paths::too_few_relays(facts));
         found.extend(voters::delays::findings(facts));
     }
-    facts.examined.values().for_each(|node| node::node_findings(facts, node, &mut found));
-    found.extend(facts.examined.values().flat_map(name_findings));
-    found.extend(node::versions(facts.examined.values().map(|node| (&*node.name, &*node.version))));
-    // The mesh cannot store its peers on a failed disk, which has a finding of its own.
-    let with_working_disk = facts.examined.values().filter(|node| !node.disk_failed);
-    found.extend(with_working_disk.flat_map(|node| mesh::mesh_findings(facts, node)));
+    found.extend(of_examined_nodes(facts));
+    for node in facts.examined.values() {
+        // The mesh cannot store its peers on a failed disk, which has a finding of its own.
+        if !node.disk_failed {
+            found.extend(mesh::mesh_findings(facts, node));
+        }
+        found.extend(tenants::reached_limits(node));
+        found.extend(node.unavailable_volumes.iter().map(volumes::unavailable));
+        found.extend(node.mirror_issues.iter().flat_map(mirrors::findings));
+    }
+    found.extend(facts.examined.values().find_map(|node| node.brake).map(brake));
     found.extend(network::paths::relayed_pairs(facts));
-    node::warnings(facts, &mut found);
-    found.extend(facts.examined.values().flat_map(tenants::reached_limits));
-    brake::brake(facts, &mut found);
-    volumes::unavailable(facts, &mut found);
-    found.extend(facts.examined.values().flat_map(|node| &node.mirror_issues).flat_map(mirrors::findings));
-    recovery::recovery(facts, &mut found);
-    memory::killed(facts, &mut found);
-    found.extend(facts.examined.values().filter_map(|node| backups::missed(node, facts.now_ms)));
     found.extend(unmet_promise(&facts.promised, &facts.examined.values().map(|node| &node.capacity).sum()));
     found.extend(domains::domains(&facts.domains, facts.now_ms));
-    found.extend(facts.about_ledger.iter().chain(&facts.about_workers).cloned());
+    found.extend(facts.about_workers.iter().cloned());
+    found.sort_by_cached_key(|problem| {
+        // Several nodes may have the same held change, and the finding names whichever reported it first.
+        let nodes = if problem.kind == ProblemKind::Held { Vec::new() } else { problem.nodes.clone() };
+        (problem.severity, problem.kind.to_string(), nodes, problem.cause.clone())
+    });
+    found
+}
+
+/// The problems that each examined node could also find by itself.
+fn of_examined_nodes(facts: &CellFacts) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for node in facts.examined.values() {
+        node::node_findings(facts, node, &mut found);
+        found.extend(name_findings(node));
+        found.extend(backups::missed(node, facts.now_ms));
+    }
+    memory::killed(facts, &mut found);
+    node::warnings(facts, &mut found);
     node::disks(facts, &mut found);
-    found.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     found
 }
 
 impl CellFacts {
+    /// Returns the facts that the ledger has.
+    pub fn of_ledger(ledger: &Arc<Ledger>) -> CellFacts {
+        CellFacts {
+            ledger: ledger.clone(),
+            ledger_level: ledger.level,
+            promised: ledger.promised(),
+            roster: ledger.roster.iter().map(|(id, member)| (*id, member.name.clone())).collect(),
+            drained: ledger.roster.iter().filter(|(_, member)| member.draining).map(|(id, _)| *id).collect(),
+            workers: ledger.roster.keys().copied().filter(|node| ledger.is_worker(*node)).collect(),
+            unheard: ledger.unheard(),
+            held: ledger.recoveries.held.clone(),
+            ..CellFacts::default()
+        }
+    }
+
+    /// A worker does not query other nodes, and they reject a node that was removed or has a wrong clock.
+    fn can_judge_others(&self) -> bool {
+        !self.workers.contains(&self.this_node)
+            && !self.examined.get(&self.this_node).is_some_and(|me| me.removed)
+            && network::own_clock(self).is_none()
+    }
+
     fn name(&self, node: NodeId) -> String {
         self.roster.get(&node).cloned().unwrap_or_else(|| node.to_string())
     }
@@ -215,15 +222,19 @@ impl CellFacts {
     }
 }
 
-fn finding(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hint: &str) -> Finding {
-    let means = means.to_owned();
-    let hint = hint.to_owned();
-    Finding { severity: Severity::Problem, kind, nodes, text, means, hint }
+/// Creates a problem with the severity `Broken`.
+fn broken(kind: ProblemKind, nodes: Vec<String>, cause: String, effect: &str, hint: &str) -> Problem {
+    Problem { nodes, effect: effect.into(), hint: hint.into(), ..Problem::new(Severity::Broken, kind, cause) }
 }
 
-/// Creates a finding with the severity `Note`.
-fn note(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hint: &str) -> Finding {
-    Finding { severity: Severity::Note, ..finding(kind, nodes, text, means, hint) }
+/// Creates a problem with the severity `Waiting`.
+fn at_risk(kind: ProblemKind, nodes: Vec<String>, cause: String, effect: &str, hint: &str) -> Problem {
+    Problem { severity: Severity::Waiting, ..broken(kind, nodes, cause, effect, hint) }
+}
+
+/// Creates a problem with the severity `Note`.
+fn note(kind: ProblemKind, nodes: Vec<String>, cause: String, effect: &str, hint: &str) -> Problem {
+    Problem { severity: Severity::Note, ..broken(kind, nodes, cause, effect, hint) }
 }
 
 /// Formats a duration such as `90 s` or `3 h`, rounded down to the largest unit that gives a value of at

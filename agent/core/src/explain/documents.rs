@@ -24,6 +24,7 @@ use model::{
     image::Pinned,
     job::{Kind, document::difference},
     node::IndexVolumes,
+    problem::ProblemKind,
     resources::Resources,
     task::State,
     time::Now,
@@ -32,10 +33,7 @@ use model::{
 use placement::{view::NodeStatus, why::Why};
 
 use crate::{
-    explain::{
-        doctor::RELAYED,
-        usage_summary::{allocatable, automatic_names},
-    },
+    explain::usage_summary::{allocatable, automatic_names},
     place::{NodeRow, RolloutStatus, TaskRow},
     text::rfc3339,
 };
@@ -132,12 +130,13 @@ pub fn node(row: &NodeRow, seen: &Seen) -> Node {
 
 /// Describes how a node is connected. Returns `None` on a LAN.
 fn paths(row: &NodeRow, seen: &Seen) -> Option<NodePaths> {
-    let findings = row.info.iter().flat_map(|info| &info.findings).filter(|found| found.kind == RELAYED);
+    let findings =
+        row.info.iter().flat_map(|info| &info.findings).filter(|found| found.kind == ProblemKind::Relayed);
     let relayed = findings.filter_map(|found| {
         let peer = found.peer.filter(|peer| seen.alive.contains(peer))?;
         Some(RelayedPeer {
             name: seen.ledger.member_name(peer),
-            text: found.text.clone(),
+            text: found.cause.clone(),
             hint: found.hint.clone(),
         })
     });

@@ -1,7 +1,7 @@
 //! Lists a cell's problems, grouped by cause and sorted by severity, for `covey why` without an argument.
 //!
 //! `jobs` finds the problems of one job, `nodes` covers nodes and voters, and `findings` adds the results of
-//! `covey cell doctor`.
+//! the checks in `doctor`.
 
 mod findings;
 mod jobs;
@@ -12,14 +12,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use api::observe::{
-    problems::{Problem, ProblemFix, ProblemKind, ProblemSeverity},
-    summary::Condition,
-};
+use api::observe::summary::Condition;
 use model::{
     ids::{NodeId, Uid},
     job::Band,
     obstacle::resource_name,
+    problem::{Fix, Problem, ProblemKind, Severity},
     util::text::truncate,
 };
 use placement::view::View;
@@ -46,61 +44,70 @@ pub struct FailedRun {
     pub run: RunId,
 }
 
-/// A problem, with the jobs and nodes that it affects.
-#[derive(Debug, Clone)]
+/// A problem, with the ids of the jobs and nodes that it affects.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Found {
-    pub(crate) severity: ProblemSeverity,
-    pub(crate) kind: ProblemKind,
-    /// The band of the most important affected job.
-    band: Option<Band>,
+    pub(crate) problem: Problem,
     pub(crate) jobs: BTreeSet<Uid>,
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) failed: Option<FailedRun>,
     /// The resource that its tasks wait for.
     shortage: Option<String>,
-    since_ms: Option<u64>,
-    /// The partial document. `document` completes it from the other fields.
-    problem: Problem,
 }
 
 impl Found {
-    fn new(severity: ProblemSeverity, kind: ProblemKind, subject: String, cause: String) -> Found {
-        let problem = Problem { subject, cause, ..Problem::default() };
-        let (band, jobs, nodes, failed, shortage, since_ms) = Default::default();
-        Found { severity, kind, band, jobs, nodes, failed, shortage, since_ms, problem }
+    fn new(severity: Severity, kind: ProblemKind, subject: String, cause: String) -> Found {
+        Found::about(subject, Problem::new(severity, kind, cause))
+    }
+
+    fn about(subject: String, problem: Problem) -> Found {
+        Found { problem: Problem { subject, ..problem }, ..Found::default() }
     }
 
     fn fix(&mut self, command: impl Into<String>, text: impl Into<String>) {
-        self.problem.fixes.push(ProblemFix { command: command.into(), text: text.into() });
+        self.problem.fixes.push(Fix { command: command.into(), text: text.into() });
+    }
+
+    fn broken(mut self) -> Found {
+        self.problem.severity = Severity::Broken;
+        self
+    }
+
+    /// The band of the most important affected job.
+    fn band(&self) -> Option<Band> {
+        self.problem.band.as_ref()?.known().copied()
     }
 
     /// Returns whether this is a job problem, as opposed to a node or cell problem.
     pub(crate) fn is_about_jobs(&self) -> bool {
-        self.band.is_some()
+        self.problem.band.is_some()
     }
 
     /// Returns a sort key that puts the most severe first. Within a severity, unresponsive nodes come first,
     /// then jobs by band, then the rest.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
-        let is_silence = self.kind <= ProblemKind::NodesSuspect;
+        let kind = self.problem.kind.category();
+        let is_silence = kind <= ProblemKind::NodesSuspect;
         let size = (self.problem.tasks, self.nodes.len());
-        (self.severity, !is_silence, Reverse(self.band), self.kind, Reverse(size))
+        (self.problem.severity, !is_silence, Reverse(self.band()), kind, Reverse(size))
     }
 
-    /// Builds the problem's document, leaving `last_line` unset.
-    pub(crate) fn document(&self, view: &View) -> Problem {
-        Problem {
-            severity: self.severity.into(),
-            kind: self.kind.into(),
-            band: self.band.map(Into::into),
+    /// Prepares the problem for readers, leaving `last_line` unset.
+    pub(crate) fn completed(mut self, view: &View) -> Found {
+        if self.problem.fixes.is_empty() {
+            self.fix("covey cell doctor", self.problem.hint.clone());
+        }
+        let problem = Problem {
+            kind: self.problem.kind.category(),
             nodes: names(view, &self.nodes).into_iter().take(MAX_NAMED_NODES).map(String::from).collect(),
             node_count: self.nodes.len() as u32,
-            cause: truncate(self.problem.cause.clone(), MAX_CAUSE_BYTES),
+            cause: truncate(self.problem.cause, MAX_CAUSE_BYTES),
             // Round down to seconds, because times derived from the monotonic clock can jitter by a
             // millisecond between responses.
-            since: self.since_ms.map(|ms| rfc3339(ms - ms % 1000)),
-            ..self.problem.clone()
-        }
+            since: self.problem.since_ms.map(|ms| rfc3339(ms - ms % 1000)),
+            ..self.problem
+        };
+        Found { problem, ..self }
     }
 }
 
@@ -115,7 +122,7 @@ pub(crate) fn cell_problems(
     let mut found = nodes::node_problems(core, seen, jobs);
     let mut by_shortage: BTreeMap<_, Vec<Found>> = BTreeMap::new();
     for one in of_jobs {
-        by_shortage.entry((one.shortage.clone(), one.severity)).or_default().push(one);
+        by_shortage.entry((one.shortage.clone(), one.problem.severity)).or_default().push(one);
     }
     for ((shortage, _), mut same) in by_shortage {
         match shortage.filter(|_| same.len() > MAX_SEPARATE) {
@@ -142,7 +149,7 @@ pub(crate) fn not_running(jobs: &[Census<'_>], problems: &[Found]) -> Vec<Found>
             0 => format!("{job}/{} {one}", first.index),
             more => format!("{job}/{} and {more} more {several}", first.index),
         };
-        let mut found = Found::new(ProblemSeverity::Note, ProblemKind::Pending, "tasks".into(), cause);
+        let mut found = Found::new(Severity::Note, ProblemKind::Pending, "tasks".into(), cause);
         found.fix(format!("covey why {job}"), "shows more");
         Some(found)
     };
@@ -162,11 +169,11 @@ fn cell_is_full(resource: &str, same: &mut [Found]) -> Option<Found> {
         "{tasks} tasks of {} jobs wait, as no node that they can use has enough free {resource}",
         same.len()
     );
-    let mut all = Found::new(first.severity, first.kind, resource.into(), cause);
-    all.band = first.band;
+    let mut all = Found::new(first.problem.severity, first.problem.kind, resource.into(), cause);
+    all.problem.band = first.problem.band.clone();
     all.problem.tasks = tasks;
     all.jobs = same.iter().flat_map(|one| &one.jobs).copied().collect();
-    all.since_ms = same.iter().filter_map(|one| one.since_ms).min();
+    all.problem.since_ms = same.iter().filter_map(|one| one.problem.since_ms).min();
     all.fix("covey report advise", "shows which jobs ask for more than they use");
     all.fix(format!("covey why {job}"), "shows what would make the most important of them run");
     Some(all)

@@ -10,16 +10,16 @@ mod updates;
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use api::observe::{
-    problems::{Problem, ProblemSeverity, Problems},
+    problems::Problems,
     summary::{CellSummary, Condition, FoundJobs, JobFilter, JobOverview, NodeOverview},
 };
 use ledger::JobRecord;
 use model::{
     ids::{Activation, JobKey, NodeId, Uid},
+    problem::{Problem, Severity},
     resources::MEMORY,
     time::Now,
 };
-use placement::view::View;
 
 use self::jobs::Tally;
 use crate::{
@@ -62,7 +62,7 @@ pub struct Survey {
     /// The cell summary. Its problems are filled in for each reader.
     summary: CellSummary,
     /// All problems, most severe first.
-    problems: Vec<(Found, Problem)>,
+    problems: Vec<Found>,
     /// Notes shown only by `covey why`. The web UI shows task conditions instead.
     not_running: Vec<Problem>,
     jobs: Vec<Tally>,
@@ -98,21 +98,25 @@ impl Survey {
         let updates = updates.iter().filter_map(|(job, update)| updates::progress(job, update, &seen.ledger));
         summary.updates = updates.take(MAX_SUMMARY_ITEMS).collect();
 
-        let mut found = problems::cell_problems(core, &seen, &census, found);
-        let notes = found.split_off(found.partition_point(|found| found.severity < ProblemSeverity::Note));
-        summary.notes = notes.iter().take(MAX_SUMMARY_ITEMS).map(|note| note.document(view)).collect();
-        let not_running =
-            problems::not_running(&census, &found).iter().map(|note| note.document(view)).collect();
-        let broken = found.iter().filter(|found| found.severity == ProblemSeverity::Broken).count();
+        let found = problems::cell_problems(core, &seen, &census, found);
+        let (found, notes): (Vec<Found>, Vec<Found>) = found
+            .into_iter()
+            .map(|found| found.completed(view))
+            .partition(|found| found.problem.severity.is_problem());
+        summary.notes = notes.into_iter().take(MAX_SUMMARY_ITEMS).map(|note| note.problem).collect();
+        let not_running = problems::not_running(&census, &found)
+            .into_iter()
+            .map(|note| note.completed(view).problem)
+            .collect();
+        let broken = found.iter().filter(|found| found.problem.severity == Severity::Broken).count();
         summary.problem_counts.broken = broken as u32;
         summary.problem_counts.waiting = (found.len() - broken) as u32;
         let jobs = worst_first(lines, &found);
         summary.job_counts.troubled = jobs.iter().filter(|job| job.troubled).count() as u32;
         summary.jobs = jobs::lines(view, jobs.iter().take(MAX_SUMMARY_ITEMS));
-        let problems = with_documents(found, view);
         let activation = core.activation();
         let last_lines = BTreeMap::new();
-        Some(Survey { seen, activation, reuse_ms, summary, problems, not_running, jobs, last_lines })
+        Some(Survey { seen, activation, reuse_ms, summary, problems: found, not_running, jobs, last_lines })
     }
 
     /// Sets how long the survey is reused, based on how long [`Survey::new`] took.
@@ -130,21 +134,17 @@ impl Survey {
 
     /// Returns the runs whose last log line is shown with the most severe problems.
     pub fn failed_runs(&self) -> Vec<FailedRun> {
-        let failed = self.problems.iter().filter(|(found, _)| found.failed.is_some());
-        first_problems(failed, MAX_SUMMARY_ITEMS).filter_map(|(found, _)| found.failed).collect()
+        let failed = self.problems.iter().filter(|found| found.failed.is_some());
+        first_problems(failed, MAX_SUMMARY_ITEMS).filter_map(|found| found.failed).collect()
     }
 
-    fn shown<'a>(
-        &self,
-        problems: impl Iterator<Item = &'a (Found, Problem)>,
-        may_read: MayRead<'_>,
-    ) -> Vec<Problem> {
-        let show = |(found, problem): &(Found, Problem)| {
-            let is_readable = problem.owner.as_deref().is_some_and(may_read);
+    fn shown<'a>(&self, problems: impl Iterator<Item = &'a Found>, may_read: MayRead<'_>) -> Vec<Problem> {
+        let show = |found: &Found| {
+            let is_readable = found.problem.owner.as_deref().is_some_and(may_read);
             let task = found.failed.filter(|_| is_readable).map(|failed| failed.run.key);
             let mut lines = self.last_lines.iter().filter(|(_, line)| !line.is_empty());
             let line = lines.find(|(failed, _)| Some(failed.run.key) == task);
-            Problem { last_line: line.map(|(_, line)| line.clone()), ..problem.clone() }
+            Problem { last_line: line.map(|(_, line)| line.clone()), ..found.problem.clone() }
         };
         first_problems(problems, MAX_PROBLEMS).map(show).collect()
     }
@@ -164,10 +164,10 @@ impl Survey {
         let key = |job: &Tally| JobKey { owner: job.row.owner.clone(), name: job.row.name.clone() };
         let keys: BTreeMap<Uid, JobKey> =
             self.jobs.iter().filter(|job| job.troubled).map(|job| (job.uid, key(job))).collect();
-        let affected = |(found, problem): &(Found, Problem)| {
+        let affected = |found: &Found| {
             let nodes = found.nodes.iter().filter(|_| !found.is_about_jobs());
             Affected {
-                problem: problem.clone(),
+                problem: found.problem.clone(),
                 jobs: found.jobs.iter().filter_map(|uid| Some(keys.get(uid)?.base())).collect(),
                 nodes: nodes.filter_map(|id| Some(ledger.roster.get(id)?.name.clone())).collect(),
                 is_of_jobs: found.is_about_jobs(),
@@ -221,13 +221,14 @@ impl Survey {
         let record = ledger.jobs.get(job)?;
         let (row, update) = census.status();
         let JobRecord { uid, version, revision, .. } = *census.wanted.record;
-        let mut found = with_documents(problems::of_job(&census, view, now), view);
-        let others = self.problems.iter().filter(|(found, problem)| {
-            let is_of_run = record.schedule.is_some() && problem.job.as_ref() != Some(&job.name);
+        let mut found: Vec<Found> =
+            problems::of_job(&census, view, now).into_iter().map(|found| found.completed(view)).collect();
+        let others = self.problems.iter().filter(|found| {
+            let is_of_run = record.schedule.is_some() && found.problem.job.as_ref() != Some(&job.name);
             (is_of_run || !found.is_about_jobs()) && found.jobs.contains(&uid)
         });
         found.extend(others.cloned());
-        found.sort_by_key(|(found, _)| found.rank());
+        found.sort_by_key(Found::rank);
         let mut overview = JobOverview {
             as_of: rfc3339(now.wall_ms),
             refresh_ms: reuse_ms(view.nodes.len() * NODE_COST + cost(&census)).max(MIN_REFRESH_MS),
@@ -273,8 +274,7 @@ impl Survey {
             coverage: self.summary.coverage.clone(),
             node: documents::node(&core.node(id)?, seen),
             last_seen: core.last_heard_ms(id).map(|ms| rfc3339(seen.now.wall_at(ms) / 1000 * 1000)),
-            problems: self
-                .shown(self.problems.iter().filter(|(found, _)| found.nodes.contains(&id)), may_read),
+            problems: self.shown(self.problems.iter().filter(|found| found.nodes.contains(&id)), may_read),
             conditions: jobs::by_name(&jobs::count(tasks.iter().map(|row| (row.condition, 1)))),
             tasks: tasks.iter().take(MAX_TASKS).map(documents::task).collect(),
         })
@@ -288,11 +288,6 @@ fn cost(job: &Census<'_>) -> usize {
 
 fn reuse_ms(cost: usize) -> u64 {
     (cost as u64 * REUSE_US_PER_TASK / 1000).min(MAX_REFRESH_MS)
-}
-
-fn with_documents(found: Vec<Found>, view: &View) -> Vec<(Found, Problem)> {
-    let documents: Vec<Problem> = found.iter().map(|found| found.document(view)).collect();
-    found.into_iter().zip(documents).collect()
 }
 
 /// Sorts jobs by their worst problem, then by their worst task, then by priority.
@@ -311,9 +306,9 @@ fn worst_first(mut jobs: Vec<Tally>, problems: &[Found]) -> Vec<Tally> {
 
 /// Chooses at most `limit` problems, so that one owner's problems hide neither another's nor their own limits.
 fn first_problems<'a>(
-    problems: impl Iterator<Item = &'a (Found, Problem)>,
+    problems: impl Iterator<Item = &'a Found>,
     limit: usize,
-) -> impl Iterator<Item = &'a (Found, Problem)> {
-    let all: Vec<&(Found, Problem)> = problems.collect();
-    fair::take(all, limit, |(found, problem)| (problem.owner.clone(), found.is_about_jobs())).into_iter()
+) -> impl Iterator<Item = &'a Found> {
+    let all: Vec<&Found> = problems.collect();
+    fair::take(all, limit, |found| (found.problem.owner.clone(), found.is_about_jobs())).into_iter()
 }

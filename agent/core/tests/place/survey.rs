@@ -10,7 +10,8 @@ use ledger::{Command, UpdateVerb};
 use model::{
     ids::NodeId,
     job::Band,
-    node::{IndexVolumes, NodeFinding, Severity},
+    node::IndexVolumes,
+    problem::{Problem, ProblemKind, Severity},
     resources::Resources,
     task::{Cause, Exit},
 };
@@ -264,15 +265,14 @@ fn an_update_that_waits_for_approval_is_a_problem_and_shows_its_stages() {
 fn findings_of_one_kind_are_one_problem_and_a_blocked_drain_is_another() {
     let mut cell = Cell::new(2);
     cell.submit("web", 2, "2", json!({}));
-    let finding = |kind: &str, peer| NodeFinding {
-        kind: kind.into(),
-        text: format!("bad {kind}"),
+    let finding = |kind: ProblemKind, peer| Problem {
         peer,
-        ..NodeFinding::default()
+        ..Problem::new(Severity::Broken, kind, format!("bad {kind}"))
     };
     for index in 0..2 {
         cell.change("web", index, |node, _| {
-            node.info.findings = vec![finding("disk", None), finding("no_connection", Some(NodeId(9)))]
+            node.info.findings =
+                vec![finding(ProblemKind::Disk, None), finding(ProblemKind::NoConnection, Some(NodeId(9)))]
         });
     }
     assert_eq!(
@@ -315,10 +315,13 @@ fn notes_are_listed_apart_and_a_wrong_clock_belongs_to_the_silent_node() {
     cell.submit("web", 3, "2", json!({}));
     for (index, text) in [(0, "cold"), (1, "cold"), (2, "dark")] {
         cell.change("web", index, |node, _| {
-            let severity = Severity::Note;
-            let text = format!("{} warns: {text}", node.info.name);
-            let clock = NodeFinding { kind: "clock".into(), peer: Some(NodeId(2)), ..NodeFinding::default() };
-            node.info.findings = vec![NodeFinding { severity, text, ..NodeFinding::default() }, clock];
+            let cause = format!("{} warns: {text}", node.info.name);
+            let warning = Problem {
+                topic: Some(text.into()),
+                ..Problem::new(Severity::Note, ProblemKind::Warning, cause)
+            };
+            let clock = Problem { kind: ProblemKind::Clock, peer: Some(NodeId(2)), ..Problem::default() };
+            node.info.findings = vec![warning, clock];
             node.info.version = format!("0.{}", index / 2);
         });
     }
@@ -330,9 +333,7 @@ fn notes_are_listed_apart_and_a_wrong_clock_belongs_to_the_silent_node() {
     );
     cell.kill(2..3);
     let all = cell.survey().problems(ALL);
-    assert!(
-        all.items[0].kind.is(api::observe::problems::ProblemKind::Finding) && all.items[0].nodes == ["n2"]
-    );
+    assert!(all.items[0].kind == ProblemKind::Finding && all.items[0].nodes == ["n2"]);
     assert!(all.notes.iter().any(|note| note.cause == "1 of 3 voters does not answer: n2"));
 }
 

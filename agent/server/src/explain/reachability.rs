@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use agent_control::doctor::{Examiner, examine};
 use agent_core::{
     explain::{
-        doctor::{self, Severity},
+        doctor,
         refusals::{refusal_hint, refusal_text},
     },
     monitoring::metrics::traffic::summary,
@@ -17,6 +17,7 @@ use host::clock;
 use model::{
     ids::{JobKey, NodeId},
     job::Template,
+    problem::{Problem, ProblemKind},
 };
 use wire::{
     diagnosis::{FailedPort, NodeDiagnosis, RefusedConnection},
@@ -75,8 +76,8 @@ pub(crate) async fn route_problems(examiner: &Examiner, job: &JobKey, asker: &st
     let mut problems = summary::problems(&examiner.traffic.of_cell(&examiner.cell, job).await, &name);
     let findings = doctor::failing_domains(&examiner.cell.state(), clock::now().wall_ms);
     // The other findings may name the domains of other owners.
-    let of_proxy = findings.into_iter().filter(|finding| finding.kind == "proxy");
-    problems.extend(of_proxy.map(|it| problem(format!("{}; {}", it.text, it.means), it.hint)));
+    let of_proxy = findings.into_iter().filter(|finding| finding.kind == ProblemKind::Proxy);
+    problems.extend(of_proxy.map(name_problem));
     problems
 }
 
@@ -162,14 +163,13 @@ fn node_problems(service: &Service, nodes: &[NodeDiagnosis]) -> Vec<NameProblem>
     let findings = nodes.iter().flat_map(doctor::name_findings);
     // One greedy client is no problem of the cell, but whoever asks about the proxy wants to know.
     let problems = findings.filter(|finding| {
-        finding.severity == Severity::Problem || (is_proxy(service) && finding.kind == "proxy_client")
+        finding.severity.is_problem() || (is_proxy(service) && finding.kind == ProblemKind::ProxyClient)
     });
-    let item = |doctor::Finding { text, means, nodes, hint, .. }| NameProblem {
-        text: format!("{text}; {means}"),
-        nodes,
-        hint,
-    };
-    problems.map(item).collect()
+    problems.map(name_problem).collect()
+}
+
+fn name_problem(Problem { cause, effect, nodes, hint, .. }: Problem) -> NameProblem {
+    NameProblem { text: format!("{cause}; {effect}"), nodes, hint }
 }
 
 /// Diagnoses all live nodes, since clients may connect from anywhere. In a large cell, diagnoses only this

@@ -7,12 +7,15 @@ use api::{
     Request, calls,
     documents::{
         Coverage,
-        doctor::{Doctor, Finding, Severity},
+        doctor::{Doctor, Finding},
     },
 };
 use gossip::frame::{self, FrameError};
 use host::clock;
-use model::error::{ErrorCode, Refusal};
+use model::{
+    error::{ErrorCode, Refusal},
+    problem::{Problem, ProblemKind, Severity},
+};
 use tokio::{
     io::AsyncReadExt as _,
     net::{UnixListener, UnixStream},
@@ -61,11 +64,9 @@ async fn answer(stream: UnixStream, why: String) -> Result<(), FrameError> {
     finish(&mut out, result).await
 }
 
-fn doctor(text: String) -> Doctor {
-    let severity = Severity::Wrong.into();
-    let kind = ErrorCode::NotStarted.to_string();
-    let finding =
-        Finding { severity, kind, nodes: Vec::new(), text, means: EFFECT.into(), hint: HINT.into() };
+fn doctor(cause: String) -> Doctor {
+    let problem = Problem::new(Severity::Broken, ProblemKind::NotStarted, cause);
+    let finding = Finding::from(Problem { effect: EFFECT.into(), hint: HINT.into(), ..problem });
     let coverage = Coverage { stale: true, ..Coverage::default() };
     Doctor { list: documents::list(clock::now().wall_ms, coverage, vec![finding]), ..Doctor::default() }
 }

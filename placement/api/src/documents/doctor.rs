@@ -1,6 +1,9 @@
 //! The output of `covey cell doctor`.
 
-use model::ids::NodeId;
+use model::{
+    ids::NodeId,
+    problem::{Problem, ProblemKind, Severity, SeverityWord},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,13 +27,13 @@ pub struct Doctor {
     pub pairs: Vec<Connection>,
 }
 
-/// A problem or observation reported by `covey cell doctor`.
+/// A problem, in the format of `covey cell doctor --json`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Finding {
-    pub severity: OpenEnum<Severity>,
-    /// A one-word, machine-readable identifier.
-    pub kind: String,
+    pub severity: OpenEnum<SeverityWord>,
+    #[schemars(with = "OpenEnum<ProblemKind>")]
+    pub kind: ProblemKind,
     /// Names of the affected nodes.
     pub nodes: Vec<String>,
     /// A description of what was found.
@@ -41,16 +44,23 @@ pub struct Finding {
     pub hint: String,
 }
 
-/// How serious a finding is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Severity {
-    /// A problem that requires action.
-    Wrong,
-    /// Useful information.
-    Note,
-    /// Something harmless that could be improved.
-    Hint,
+impl From<Problem> for Finding {
+    fn from(Problem { severity, kind, nodes, cause, effect, mut hint, fixes, .. }: Problem) -> Finding {
+        if hint.is_empty() {
+            let fixes: Vec<String> =
+                fixes.iter().map(|fix| format!("`{}`: {}", fix.command, fix.text)).collect();
+            hint = fixes.join("; or ");
+        }
+        let severity = OpenEnum::Known(SeverityWord::from(severity));
+        Finding { severity, kind, nodes, text: cause, means: effect, hint }
+    }
+}
+
+impl From<Finding> for Problem {
+    fn from(Finding { severity, kind, nodes, text, means, hint }: Finding) -> Problem {
+        let severity = severity.known().map_or(Severity::Note, |word| Severity::from(*word));
+        Problem { nodes, effect: means, hint, ..Problem::new(severity, kind, text) }
+    }
 }
 
 /// A member and its self-diagnosis. The diagnosed values are null if the node did not respond.

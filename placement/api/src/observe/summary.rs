@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use model::{
     job::Band,
+    problem::Problem,
     resources::{CPU, MEMORY, Resources},
 };
 use schemars::JsonSchema;
@@ -19,7 +20,7 @@ use crate::{
         node::Node,
         task::Task,
     },
-    observe::problems::{Problem, ProblemCounts},
+    observe::problems::ProblemCounts,
 };
 
 /// The answer to `calls::SummarizeCell`.

@@ -12,29 +12,6 @@ use crate::util::text::thousandths;
 /// job.
 pub const MAX_JOB_RULES: usize = 10;
 
-/// The valid values of a rule's `problem`: the kinds that `covey why --json` reports.
-pub const PROBLEM_KINDS: [&str; 19] = [
-    "no_majority",
-    "no_placer",
-    "nodes_gone",
-    "nodes_suspect",
-    "volume_unavailable",
-    "failing",
-    "failed",
-    "schedule_blocked",
-    "pending",
-    "unhealthy",
-    "restarting",
-    "volume_degraded",
-    "volume_diverged",
-    "volume_full",
-    "update_failed",
-    "update_waits",
-    "drain_blocked",
-    "tenant_limit",
-    "finding",
-];
-
 /// A task's Prometheus endpoint, and which of its series the node keeps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Metrics {
@@ -79,7 +56,7 @@ pub struct Rule {
 pub enum Condition {
     /// A metric of one of the job's tasks exceeds a threshold. The fields have the same meaning as in `Gate`.
     Metric { metric: String, of: Option<String>, above: u64, percent: bool },
-    /// There is a problem of one of these [`PROBLEM_KINDS`].
+    /// There is a problem of one of these kinds, as `covey why --json` names them.
     Problem(Vec<String>),
     /// The requests to the job's domains exceed a limit.
     Proxy(ProxyLimits),

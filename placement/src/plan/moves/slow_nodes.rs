@@ -23,8 +23,8 @@ pub(crate) fn should_leave(copy: &Copy<'_>, wanted: &DesiredJob) -> bool {
 pub(crate) fn leave(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut Plan) {
     for now in jobs {
         for copy in std::mem::take(&mut now.on_slow_nodes) {
-            if let Some(finding) = copy.node.slowness() {
-                rebalance::try_move(now, &copy, &finding.text, nodes, plan);
+            if let Some(slowness) = copy.node.slowness() {
+                rebalance::try_move(now, &copy, &slowness.cause, nodes, plan);
             }
         }
     }

@@ -1,15 +1,13 @@
 //! Latency-sensitive tasks leave and avoid nodes that have become slow.
 
-use model::node::{NodeFinding, SLOW_NODE};
+use model::problem::{Problem, ProblemKind, Severity};
 use serde_json::json;
 
 use crate::world::{World, three};
 
 fn slow_down(world: &mut World, node: u64) {
-    let kind = SLOW_NODE.to_string();
-    let text = format!("n{node} is slow");
-    let finding = NodeFinding { kind, text, ..NodeFinding::default() };
-    world.node(node).info.as_mut().unwrap().findings.push(finding);
+    let problem = Problem::new(Severity::Broken, ProblemKind::SlowNode, format!("n{node} is slow"));
+    world.node(node).info.as_mut().unwrap().findings.push(problem);
 }
 
 fn on(world: &World, job: &str, node: u64) -> usize {

@@ -4,7 +4,7 @@ use ledger::{Command, Entry, NewAuthority, Sealed};
 use model::ids::JobKey;
 
 use super::*;
-use crate::explain::doctor::{Severity, rotation_findings};
+use crate::explain::doctor::rotation_findings;
 
 /// Five nodes, of which three vote, with two secrets. Each node has the whole ledger at once.
 struct Cell {
@@ -153,14 +153,11 @@ fn one_node_cannot_keep_the_old_authority_but_a_majority_of_the_voters_is_needed
     (0..400).for_each(|_| cell.round());
     assert_eq!(cell.ledger.running_rotation().unwrap().stage, RotationStage::Prepare);
     let found = rotation_findings(&cell.ledger, cell.seen.now_ms).remove(0);
-    assert!(
-        found.severity == Severity::Problem && found.text.ends_with("waits for n2, n3 and n5"),
-        "{found:?}"
-    );
+    assert!(found.severity.is_problem() && found.cause.ends_with("waits for n2, n3 and n5"), "{found:?}");
     cell.stuck = [NodeId(5)].into();
     (0..80).for_each(|_| cell.round());
     let found = rotation_findings(&cell.ledger, cell.seen.now_ms);
-    assert_eq!((found.len(), found[0].text.as_str()), (1, "n5 missed a rotation of the cell's authority"));
+    assert_eq!((found.len(), found[0].cause.as_str()), (1, "n5 missed a rotation of the cell's authority"));
 }
 
 #[test]

@@ -2,11 +2,11 @@
 
 use ledger::Ledger;
 
-use super::{Finding, approximate_duration, finding, list, note};
+use super::{Problem, ProblemKind, approximate_duration, at_risk, list, note};
 use crate::monitoring::alerts::messages;
 
 /// Reports receivers to which delivery is failing. `now_ms` is Unix time.
-pub(crate) fn failing_receivers(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+fn failing_receivers(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
     let failing = ledger.settings.alerts.receivers.iter().filter_map(|(name, receiver)| {
         let failure = ledger.alerts.failures.get(&receiver.key(name))?;
         let time = approximate_duration(now_ms.saturating_sub(failure.since_ms));
@@ -18,13 +18,14 @@ pub(crate) fn failing_receivers(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
         let hint = format!(
             "repair it, give it another URL with covey cell alert set, or: covey cell alert rm --receiver {name}"
         );
-        Some(finding("receiver", Vec::new(), text, &means, &hint))
+        let problem = at_risk(ProblemKind::Receiver, Vec::new(), text, &means, &hint);
+        Some(problem.with_fix("covey cell alert ls", "shows the receivers and their queued alerts"))
     });
     failing.collect()
 }
 
 /// Returns all findings about alerts. `now_ms` is Unix time.
-pub(super) fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+pub(super) fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
     let mut found = failing_receivers(ledger, now_ms);
     let rules = ledger.alert_rules();
     let idle = rules.iter().filter(|it| ledger.check_rule(&it.owner, &it.rule).is_err());
@@ -32,12 +33,12 @@ pub(super) fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
     if !idle.is_empty() {
         let text = format!("alert rules refer to jobs that do not exist or have no metrics: {}", list(&idle));
         let hint = "covey cell alert ls shows details; covey cell alert rm deletes a rule";
-        found.push(note("alert_rule", Vec::new(), text, "these rules have no data", hint));
+        found.push(note(ProblemKind::AlertRule, Vec::new(), text, "these rules have no data", hint));
     }
     if ledger.settings.alerts.receivers.is_empty() && ledger.alerts.alerts.values().any(|it| it.is_firing()) {
         let text = "alerts are firing, but the cell has no receiver".to_owned();
         let means = "only covey cell alert ls and the page show them";
-        found.push(note("receiver", Vec::new(), text, means, "see covey cell alert set --help"));
+        found.push(note(ProblemKind::Receiver, Vec::new(), text, means, "see covey cell alert set --help"));
     }
     found
 }

@@ -3,12 +3,12 @@
 use ledger::Ledger;
 use wire::{backups::MissedBackup, diagnosis::NodeDiagnosis};
 
-use super::{Finding, approximate_duration, finding, list};
+use super::{Problem, ProblemKind, approximate_duration, at_risk, broken, list};
 
 const MEANS: &str = "the last good copy stays in the store; what was written since is lost if the disk fails";
 
 /// Reports backups that are scheduled although the cell has no store.
-pub(super) fn no_store(ledger: &Ledger) -> Option<Finding> {
+pub(super) fn no_store(ledger: &Ledger) -> Option<Problem> {
     let backups = &ledger.settings.backups;
     if backups.store.is_some() {
         return None;
@@ -19,11 +19,12 @@ pub(super) fn no_store(ledger: &Ledger) -> Option<Finding> {
     let scheduled: Vec<String> = cell.into_iter().chain(jobs.map(|(job, _)| job.to_string())).collect();
     let text = format!("backups of {} are scheduled, but the cell has no store", list(&scheduled));
     let hint = "covey volume store set URL --password-file FILE";
-    (!scheduled.is_empty()).then(|| finding("backup_store", Vec::new(), text, "no backup is made", hint))
+    (!scheduled.is_empty())
+        .then(|| at_risk(ProblemKind::BackupStore, Vec::new(), text, "no backup is made", hint))
 }
 
 /// Reports a node's missed backups in one finding, with details for the first. `now_ms` is Unix time.
-pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Finding> {
+pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Problem> {
     let (MissedBackup { task, failure, last_ms }, others) = node.missed_backups.split_first()?;
     let (what, hint) = match task {
         Some((job, index)) => (
@@ -44,5 +45,5 @@ pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Finding> {
     let age = last_ms.map(|ms| approximate_duration(now_ms.saturating_sub(ms)));
     text.extend(age.map(|age| format!("; the last one is {age} old")));
     text.extend((!others.is_empty()).then(|| format!(" ({} more missed)", others.len())));
-    Some(finding("backup", vec![node.name.clone()], text, MEANS, &hint))
+    Some(broken(ProblemKind::Backup, vec![node.name.clone()], text, MEANS, &hint))
 }

@@ -2,19 +2,16 @@
 
 use wire::diagnosis::BrakeState;
 
-use super::{CellFacts, Finding, finding};
+use super::{Problem, ProblemKind, Severity};
 
-pub(crate) fn brake_text(BrakeState { lost_nodes, waiting_tasks, .. }: BrakeState) -> String {
-    format!("the brake is on: {lost_nodes} nodes were lost at once; tasks that wait for it: {waiting_tasks}")
-}
-
-pub(super) fn brake(facts: &CellFacts, found: &mut Vec<Finding>) {
-    let Some(brake) = facts.examined.values().find_map(|node| node.brake) else { return };
-    let text = brake_text(brake);
-    let rate = brake.rate;
-    let means = format!(
+pub(crate) fn brake(BrakeState { lost_nodes, rate, waiting_tasks }: BrakeState) -> Problem {
+    let cause = format!(
+        "the brake is on: {lost_nodes} nodes were lost at once; tasks that wait for it: {waiting_tasks}"
+    );
+    let effect = format!(
         "lost tasks are replaced at {rate} a second, since they may still run behind a network failure"
     );
-    let hint = "repair the network; if the nodes are really down: covey cell set brake-rate=1000";
-    found.push(finding("brake", Vec::new(), text, &means, hint));
+    let problem = Problem::new(Severity::Waiting, ProblemKind::Brake, cause)
+        .with_fix("covey cell set brake-rate=1000", "only if the nodes are really down, not just cut off");
+    Problem { effect, tasks: waiting_tasks as u32, ..problem }
 }

@@ -4,7 +4,7 @@ use api::documents::domains::{CertificateState, DomainRoute};
 use ledger::{JobRoute, Ledger, SecretKey};
 use model::job::domain::Tls;
 
-use super::{Finding, approximate_duration, finding, note};
+use super::{Problem, ProblemKind, approximate_duration, at_risk, note};
 use crate::{
     network::{
         domains::{
@@ -26,7 +26,7 @@ const IMAGE_HINT: &str =
 
 /// Returns the domain problems that can be detected from the ledger alone. Unready proxy tasks are reported
 /// as a problem of the proxy job instead.
-pub fn failing_domains(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+pub fn failing_domains(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
     // The ledger does not name the current authority, but the placer always seals the proxy's configuration to it.
     let configuration = ledger.secrets.get(&sources::root_secret(proxy::CONFIGURATION));
     let first = ledger.cell.as_ref().map(|cell| cell.id.clone());
@@ -38,7 +38,7 @@ pub fn failing_domains(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
     domains(&known, now_ms).into_iter().filter(|finding| finding.severity.is_problem()).collect()
 }
 
-pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
+pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Problem> {
     let names = domains.names();
     let mut found = if names.is_empty() { Vec::new() } else { Vec::from_iter(proxy_finding(domains)) };
     found.extend(names.values().filter_map(|route| certificate_finding(domains, route, now_ms)));
@@ -46,7 +46,7 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
     for JobRoute { route, job, .. } in domains.routes.iter().filter(lacks_port) {
         let text = format!("{route} routes to a port that the current version of {job} does not have");
         let hint = "run the job's file again";
-        found.push(finding("domain", Vec::new(), text, "its clients get HTTP status 502", hint));
+        found.push(at_risk(ProblemKind::Domain, Vec::new(), text, "its clients get HTTP status 502", hint));
     }
     found.extend(closed_path_notes(domains));
     found.extend(loop_findings(domains));
@@ -54,7 +54,7 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
 }
 
 /// Reports the protected paths of stopped jobs that another route would otherwise serve.
-fn closed_path_notes(domains: &Domains) -> Vec<Finding> {
+fn closed_path_notes(domains: &Domains) -> Vec<Problem> {
     let running = RouteMap::of_running(&domains.routes);
     let mut notes = Vec::new();
     for JobRoute { route, job, .. } in
@@ -64,19 +64,19 @@ fn closed_path_notes(domains: &Domains) -> Vec<Finding> {
             let text = format!("the protected route {route} is closed, because {job} is stopped");
             let hint =
                 format!("covey start {job}; after covey rm {job}, the route {wider} gets these requests");
-            notes.push(note("domain", Vec::new(), text, "its clients get HTTP status 503", &hint));
+            notes.push(note(ProblemKind::Domain, Vec::new(), text, "its clients get HTTP status 503", &hint));
         }
     }
     notes
 }
 
 /// Loops are refused at submission, but one can still arise when the route that ended a chain of redirects goes away.
-fn loop_findings(domains: &Domains) -> Vec<Finding> {
+fn loop_findings(domains: &Domains) -> Vec<Problem> {
     let running = RouteMap::of_running(&domains.routes);
     let describe = |RedirectLoop { route, path }: RedirectLoop<'_>| {
         let text = format!("{route} redirects in a loop: {path}");
         let hint = "change `redirect`, or start the job that serves its target";
-        finding("domain", Vec::new(), text, "its clients get no page", hint)
+        at_risk(ProblemKind::Domain, Vec::new(), text, "its clients get no page", hint)
     };
     running.loops().into_iter().map(describe).collect()
 }
@@ -117,12 +117,12 @@ fn describe_route(domains: &Domains, route: &JobRoute, deciding: &JobRoute, now_
         stopped: route.is_stopped,
         certificate: state.into(),
         expires: until_ms.map(rfc3339),
-        failure: failure.as_ref().map(|finding| finding.text.clone()),
+        failure: failure.as_ref().map(|finding| finding.cause.clone()),
         hint: failure.map(|finding| finding.hint),
     }
 }
 
-fn proxy_finding(domains: &Domains) -> Option<Finding> {
+fn proxy_finding(domains: &Domains) -> Option<Problem> {
     let job = proxy::key();
     let ready = domains.ready_proxies;
     let image = domains.settings.proxy_image();
@@ -147,14 +147,15 @@ fn proxy_finding(domains: &Domains) -> Option<Finding> {
         Some(_) => {
             proxy::change(domains)?;
             let text = format!("the proxy {job} does not have the image {image} yet");
-            return Some(finding("proxy", Vec::new(), text, "it runs with its old image", IMAGE_HINT));
+            let means = "it runs with its old image";
+            return Some(at_risk(ProblemKind::Proxy, Vec::new(), text, means, IMAGE_HINT));
         }
     };
     let means = "domains do not answer on nodes without the proxy, and get no certificates there";
-    Some(finding("proxy", Vec::new(), text, means, &hint))
+    Some(at_risk(ProblemKind::Proxy, Vec::new(), text, means, &hint))
 }
 
-fn certificate_finding(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Finding> {
+fn certificate_finding(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Problem> {
     match route.route.tls_or_default() {
         Tls::Off => None,
         Tls::Acme => order_finding(domains, route, now_ms),
@@ -168,7 +169,7 @@ fn certificate_finding(domains: &Domains, route: &JobRoute, now_ms: u64) -> Opti
 }
 
 /// Reports a supplied certificate near its end, because only its owner can renew it.
-fn expiry_finding(domains: &Domains, route: &JobRoute, secret: &SecretKey, now_ms: u64) -> Option<Finding> {
+fn expiry_finding(domains: &Domains, route: &JobRoute, secret: &SecretKey, now_ms: u64) -> Option<Problem> {
     let certificate = sources::served(domains, route).filter(|it| sources::is_supplied(it))?;
     let left_ms = certificate.until_ms.saturating_sub(now_ms);
     if left_ms > EXPIRY_WARNING_MS || now_ms < sources::last_third_ms(certificate) {
@@ -180,11 +181,11 @@ fn expiry_finding(domains: &Domains, route: &JobRoute, secret: &SecretKey, now_m
     };
     let text = format!("the certificate for {} of {} {when}", route.route.name, route.job);
     let hint = format!("renew it: cat fullchain.pem key.pem | covey secret set {secret}");
-    Some(finding("certificate", Vec::new(), text, "clients reject an expired certificate", &hint))
+    Some(at_risk(ProblemKind::Certificate, Vec::new(), text, "clients reject an expired certificate", &hint))
 }
 
 /// Reports that the placer has not made a certificate from the current value of `secret`.
-fn unstored_finding(domains: &Domains, route: &JobRoute, secret: &SecretKey, now_ms: u64) -> Option<Finding> {
+fn unstored_finding(domains: &Domains, route: &JobRoute, secret: &SecretKey, now_ms: u64) -> Option<Problem> {
     let name = &route.route.name;
     let job = &route.job;
     let record = domains.secrets.get(secret);
@@ -202,17 +203,17 @@ fn unstored_finding(domains: &Domains, route: &JobRoute, secret: &SecretKey, now
     let changed_ms = route.changed_ms.max(record.map_or(0, |it| it.at_ms));
     if now_ms.saturating_sub(changed_ms) < STORE_TIMEOUT_MS {
         let text = format!("{name} of {job} is waiting for its certificate");
-        return Some(note("certificate", Vec::new(), text, &means, "wait a few seconds"));
+        return Some(note(ProblemKind::Certificate, Vec::new(), text, &means, "wait a few seconds"));
     }
     let hint = match record {
         Some(_) => format!("covey report events {job} says why"),
         None => format!("the secret does not exist: covey secret set {secret}"),
     };
     let text = format!("{name} of {job} gets no certificate from the secret {secret}");
-    Some(finding("certificate", Vec::new(), text, &means, &hint))
+    Some(at_risk(ProblemKind::Certificate, Vec::new(), text, &means, &hint))
 }
 
-fn order_finding(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Finding> {
+fn order_finding(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Problem> {
     let name = &route.route.name;
     let job = &route.job;
     let left_ms = sources::served(domains, route).and_then(|it| it.until_ms.checked_sub(now_ms));
@@ -226,18 +227,19 @@ fn order_finding(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Fin
     let order = order.filter(|order| order.server == domains.settings.acme());
     let Some((order, failure)) = order.and_then(|order| Some((order, order.failure.as_ref()?))) else {
         let text = format!("{name} of {job} is waiting for its certificate");
-        let waits = note("certificate", Vec::new(), text, &means, &format!("wait: {next}"));
+        let waits = note(ProblemKind::Certificate, Vec::new(), text, &means, &format!("wait: {next}"));
         return left_ms.is_none().then_some(waits);
     };
+    let check_server = format!("check the ACME server {}", order.server);
     let (kind, cause, hint) = match failure.leads_elsewhere {
         true => (
-            "domain",
+            ProblemKind::Domain,
             "does not point to this cell",
             "point its A and AAAA records only at public nodes, with port 80 open".to_owned(),
         ),
-        false => ("certificate", "gets no certificate", format!("check the ACME server {}", order.server)),
+        false => (ProblemKind::Certificate, "gets no certificate", check_server),
     };
     let text = format!("{name} of {job} {cause}; order {} has failed: {}", order.attempts, failure.text);
     let hint = format!("{hint}; {next}, or sooner after covey restart {job}");
-    Some(finding(kind, Vec::new(), text, &means, &hint))
+    Some(at_risk(kind, Vec::new(), text, &means, &hint))
 }

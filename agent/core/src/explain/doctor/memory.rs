@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{ids::JobKey, obstacle::format_amount, resources::MEMORY, task::Cause};
 use placement::why::LimitKill;
 
-use super::{CellFacts, Finding, list, note};
+use super::{CellFacts, Problem, ProblemKind, list, note};
 
 /// The OOM kills of one job, either at its own limit or because a node was out of memory.
 #[derive(Default)]
@@ -20,7 +20,7 @@ struct Lost {
 }
 
 /// Reports OOM kills, grouped by job.
-pub(super) fn killed(facts: &CellFacts, found: &mut Vec<Finding>) {
+pub(super) fn killed(facts: &CellFacts, found: &mut Vec<Problem>) {
     let mut jobs: BTreeMap<(&JobKey, bool), Lost> = BTreeMap::new();
     for node in facts.examined.values() {
         for task in &node.oom_killed {
@@ -62,6 +62,7 @@ pub(super) fn killed(facts: &CellFacts, found: &mut Vec<Finding>) {
         };
         let means =
             "the work of these processes was interrupted; the tasks continue, and it may happen again";
-        found.push(note("oom_kills", nodes, text, means, &hint));
+        let topic = Some(if host { format!("{job} out of node memory") } else { job.to_string() });
+        found.push(Problem { topic, ..note(ProblemKind::OomKills, nodes, text, means, &hint) });
     }
 }

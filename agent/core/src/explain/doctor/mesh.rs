@@ -2,12 +2,12 @@
 
 use wire::diagnosis::{MeshDiagnosis, NodeDiagnosis};
 
-use super::{CellFacts, Finding, finding, list, note};
+use super::{CellFacts, Problem, ProblemKind, broken, list, note};
 
 /// Fewer rejected packets are normal while a node joins or is removed.
 const MIN_REJECTED_PACKETS: u64 = 20;
 
-pub(super) fn mesh_findings(facts: &CellFacts, node: &NodeDiagnosis) -> Vec<Finding> {
+pub(super) fn mesh_findings(facts: &CellFacts, node: &NodeDiagnosis) -> Vec<Problem> {
     let Some(mesh) = &node.mesh else { return Vec::new() };
     let name = &node.name;
     let found = [
@@ -19,7 +19,7 @@ pub(super) fn mesh_findings(facts: &CellFacts, node: &NodeDiagnosis) -> Vec<Find
     found.into_iter().flatten().collect()
 }
 
-fn unanswered(facts: &CellFacts, name: &str, mesh: &MeshDiagnosis) -> Option<Finding> {
+fn unanswered(facts: &CellFacts, name: &str, mesh: &MeshDiagnosis) -> Option<Problem> {
     if mesh.unanswered.is_empty() {
         return None;
     }
@@ -28,10 +28,10 @@ fn unanswered(facts: &CellFacts, name: &str, mesh: &MeshDiagnosis) -> Option<Fin
     let means = "the nodes are alive, but their tasks cannot reach each other";
     let hint = "check that the process covey-mesh runs on these nodes, and that no firewall between them blocks \
                 WireGuard on the agents' UDP port";
-    Some(finding("mesh_handshake", vec![name.to_owned()], text, means, hint))
+    Some(broken(ProblemKind::MeshHandshake, vec![name.to_owned()], text, means, hint))
 }
 
-fn fragments(facts: &CellFacts, name: &str, mesh: &MeshDiagnosis) -> Option<Finding> {
+fn fragments(facts: &CellFacts, name: &str, mesh: &MeshDiagnosis) -> Option<Problem> {
     let narrowest = mesh.narrow_paths.iter().min_by_key(|path| path.mtu)?;
     let alike = mesh.narrow_paths.iter().filter(|path| path.mtu == narrowest.mtu);
     let peers = facts.names(alike.map(|path| path.node));
@@ -43,19 +43,19 @@ fn fragments(facts: &CellFacts, name: &str, mesh: &MeshDiagnosis) -> Option<Find
     );
     let means = "large packets between tasks are fragmented, which is slower and takes more CPU";
     let hint = "raise the link's MTU, or connect the nodes directly: covey needs no VPN, because it encrypts its traffic";
-    Some(note("fragments", vec![name.to_owned()], text, means, hint))
+    Some(note(ProblemKind::Fragments, vec![name.to_owned()], text, means, hint))
 }
 
-fn saturated(name: &str, mesh: &MeshDiagnosis) -> Option<Finding> {
+fn saturated(name: &str, mesh: &MeshDiagnosis) -> Option<Problem> {
     let text =
         format!("{name}'s mesh uses a whole core and drops {} % of its packets", mesh.dropped_percent?);
     let means =
         "within the last ten minutes, encryption has limited the traffic between this node and others";
     let hint = "spread the busiest tasks over more nodes, or give them network = \"host\" and use the nodes' own addresses";
-    Some(finding("saturated", vec![name.to_owned()], text, means, hint))
+    Some(broken(ProblemKind::Saturated, vec![name.to_owned()], text, means, hint))
 }
 
-fn rejected(name: &str, mesh: &MeshDiagnosis) -> Option<Finding> {
+fn rejected(name: &str, mesh: &MeshDiagnosis) -> Option<Problem> {
     let counts = [
         (mesh.forged, "forged"),
         (mesh.replayed, "replayed"),
@@ -72,7 +72,8 @@ fn rejected(name: &str, mesh: &MeshDiagnosis) -> Option<Finding> {
     let reasons: Vec<String> = occurred.map(|(count, why)| format!("{count} {why}")).collect();
     let text = format!("{name}'s mesh has recently rejected {total} packets: {}", reasons.join(", "));
     let hint = "if a removed node is still running, shut it down; otherwise find the sender with tcpdump on the agent's UDP port";
-    Some(note("rejected_packets", vec![name.to_owned()], text, "none of these packets reached a task", hint))
+    let means = "none of these packets reached a task";
+    Some(note(ProblemKind::RejectedPackets, vec![name.to_owned()], text, means, hint))
 }
 
 #[cfg(test)]
@@ -85,7 +86,7 @@ mod tests {
     fn texts(mesh: MeshDiagnosis) -> Vec<String> {
         let facts = CellFacts { roster: [(NodeId(2), "n2".to_owned())].into(), ..CellFacts::default() };
         let node = NodeDiagnosis { name: "n1".into(), mesh: Some(mesh), ..NodeDiagnosis::default() };
-        mesh_findings(&facts, &node).into_iter().map(|found| found.text).collect()
+        mesh_findings(&facts, &node).into_iter().map(|found| found.cause).collect()
     }
 
     #[test]

@@ -4,20 +4,20 @@ use api::documents::mirrors::{MirrorState, TaskMirror};
 use model::job::quantity::format_bytes;
 use wire::diagnosis::MirrorIssue;
 
-use super::{Finding, finding, note};
+use super::{Problem, ProblemKind, Severity, note};
 
-pub(super) fn findings(issue: &MirrorIssue) -> Vec<Finding> {
+pub(super) fn findings(issue: &MirrorIssue) -> Vec<Problem> {
     match issue {
         MirrorIssue::Unhealthy(mirror) => state(mirror).into_iter().chain(almost_full(mirror)).collect(),
         MirrorIssue::UnfitNode { node, obstacle } => vec![note(
-            "cannot_mirror",
+            ProblemKind::CannotMirror,
             vec![node.clone()],
             format!("{node} cannot hold copies of mirrored volumes: {obstacle}"),
             "the volumes that lack a second copy cannot get one on this node",
             "a node needs loop devices, FUSE, e2fsprogs and the mesh, and its agent must run as root",
         )],
         MirrorIssue::UnknownCopy { node, id, bytes } => vec![note(
-            "unknown_copy",
+            ProblemKind::UnknownCopy,
             vec![node.clone()],
             format!(
                 "{node} has a copy of mirrored volumes that no task uses: {id} ({})",
@@ -32,48 +32,62 @@ pub(super) fn findings(issue: &MirrorIssue) -> Vec<Finding> {
     }
 }
 
-fn state(mirror: &TaskMirror) -> Option<Finding> {
+/// Reports mirrored volumes that cannot fail over.
+pub(crate) fn state(mirror: &TaskMirror) -> Option<Problem> {
     let TaskMirror { owner, job, index, status } = mirror;
-    let nodes = [&status.primary].into_iter().chain(&status.secondary).cloned().collect();
-    let text = format!("the volumes of {owner}/{job}/{index} are {}", status.summary());
-    let no_failover = "the task cannot fail over until two copies are in sync";
+    let mut problem = Problem {
+        nodes: [&status.primary].into_iter().chain(&status.secondary).cloned().collect(),
+        effect: "the task cannot fail over until two copies are in sync".into(),
+        ..about(mirror, ProblemKind::VolumeDegraded, &format!("are {}", status.summary()))
+    };
     match status.state.known()? {
         MirrorState::Degraded if status.differing_bytes.is_some() => {
-            let means = "one of the disks has damaged its copy, and covey cannot tell which";
-            let hint = format!(
-                "check the task's data; if it is intact, run `covey volume verify {owner}/{job}/{index} --repair`"
+            problem.effect = "one of the disks has damaged its copy, and covey cannot tell which".into();
+            return Some(problem.with_fix(
+                format!("covey volume verify {owner}/{job}/{index} --repair"),
+                "overwrites the secondary; first check that the task's data is intact",
+            ));
+        }
+        MirrorState::Degraded if status.secondary.is_some() => {
+            problem.hint = format!(
+                "bring back or repair the node; `covey why {owner}/{job}` shows whether the task runs"
             );
-            Some(finding("volume_degraded", nodes, text, means, &hint))
         }
         MirrorState::Degraded => {
-            let hint = match status.secondary {
-                Some(_) => format!(
-                    "bring back or repair the node; `covey why {owner}/{job}` shows whether the task runs"
-                ),
-                None => "add a node that can run the task, or make room on one".to_owned(),
-            };
-            Some(finding("volume_degraded", nodes, text, no_failover, &hint))
+            problem.hint = "add a node that can run the task, or make room on one".into()
         }
         MirrorState::Resyncing => {
-            Some(note("volume_resyncing", nodes, text, no_failover, "`covey volume ls` shows the progress"))
+            problem.severity = Severity::Note;
+            problem.kind = ProblemKind::VolumeResyncing;
         }
-        MirrorState::InSync => status.reason.is_some().then(|| {
+        MirrorState::InSync if status.reason.is_some() => {
             let means = "both copies have all data, but the volumes may be unable to fail over or to grow";
             let hint = "make room on a node that lacks it, or lower a `size` that does not fit; \
                         if an agent lacks a capability, grant it and restart that agent; covey then tries again";
-            note("volume_problem", nodes, text, means, hint)
-        }),
+            return Some(note(ProblemKind::VolumeProblem, problem.nodes, problem.cause, means, hint));
+        }
+        MirrorState::InSync => return None,
     }
+    Some(problem.with_fix("covey volume ls", "shows the copies; there is no failover until they are in sync"))
 }
 
-fn almost_full(mirror: &TaskMirror) -> Option<Finding> {
+/// Reports mirrored volumes that will soon be full.
+pub(crate) fn almost_full(mirror: &TaskMirror) -> Option<Problem> {
     let TaskMirror { owner, job, index, status } = mirror;
     let used = status.used_percent.filter(|_| status.is_almost_full())?;
-    Some(finding(
-        "volume_full",
-        vec![status.primary.clone()],
-        format!("the volumes of {owner}/{job}/{index} use {used} % of {}", format_bytes(status.size_bytes)),
-        "the task's writes fail when the volumes are full",
-        "raise the volume's `size` in the job file, or delete files",
+    let state = format!("use {used} % of {}", format_bytes(status.size_bytes));
+    let problem = Problem {
+        nodes: vec![status.primary.clone()],
+        effect: "the task's writes fail when the volumes are full".into(),
+        ..about(mirror, ProblemKind::VolumeFull, &state)
+    };
+    Some(problem.with_fix(
+        format!("covey volume show {owner}/{job}/{index}"),
+        "shows the volumes; raise their `size` in the job file, or delete files",
     ))
+}
+
+fn about(TaskMirror { owner, job, index, .. }: &TaskMirror, kind: ProblemKind, state: &str) -> Problem {
+    let cause = format!("the volumes of {owner}/{job}/{index} {state}");
+    Problem { index: Some(*index), ..Problem::new(Severity::Waiting, kind, cause) }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use model::{node::SLOW_NODE, obstacle::format_amount, resources::DISK};
+use model::{obstacle::format_amount, resources::DISK};
 use wire::diagnosis::{NodeDiagnosis, SlowPart};
 
-use super::{CellFacts, Finding, Severity, approximate_duration, finding, list, note};
+use super::{CellFacts, Problem, ProblemKind, Severity, approximate_duration, broken, list, note};
 use crate::eviction::disk_pressure::DiskSpace;
 
 /// A copy of the ledger counts as lagging if it is more than this many entries behind.
@@ -14,7 +14,7 @@ pub(super) const MAX_LEDGER_LAG: u64 = 100;
 /// been failing for days.
 const MIN_CERTIFICATE_MS: u64 = 2 * 24 * 3_600_000;
 
-fn slow(name: &str, part: SlowPart) -> Finding {
+fn slow(name: &str, part: SlowPart) -> Problem {
     let (what, hint) = match part {
         SlowPart::Cpu => {
             ("CPU", "check for programs outside covey that use its CPU, and for a CPU limit on its cgroup")
@@ -26,11 +26,11 @@ fn slow(name: &str, part: SlowPart) -> Finding {
     );
     let means =
         "latency-sensitive tasks move to other nodes, and avoid it until 30 minutes after the last such wait";
-    finding(SLOW_NODE, vec![name.to_owned()], text, means, hint)
+    broken(ProblemKind::SlowNode, vec![name.to_owned()], text, means, hint)
 }
 
 /// Findings about one node.
-pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut Vec<Finding>) {
+pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut Vec<Problem>) {
     let name = &node.name;
     found.extend(node.slow.map(|part| slow(name, part)));
     if node.removed {
@@ -38,13 +38,13 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
         let means =
             "the cell runs its tasks on other nodes; on this one they are stopped, and no others start";
         let hint = "run covey node leave on it: it can then join this or another cell as a new node";
-        found.push(finding("removed", vec![name.clone()], text, means, hint));
+        found.push(broken(ProblemKind::Removed, vec![name.clone()], text, means, hint));
     }
     for orphan in &node.orphans {
         let text = format!("on the host of {name} run {orphan}");
         let means = "no agent manages them, and the resources that they use count as free";
         let hint = format!("covey node prune {name}");
-        found.push(finding("orphans", vec![name.clone()], text, means, &hint));
+        found.push(broken(ProblemKind::Orphans, vec![name.clone()], text, means, &hint));
     }
     if node.disk_failed {
         let text = format!("the disk of {name} has failed, and accepts no writes");
@@ -52,19 +52,19 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
         let hint = format!(
             "read the kernel's log on {name} (dmesg), repair its file system (fsck) and reboot it; to save a task's files first, use covey task cp"
         );
-        found.push(finding("disk_failed", vec![name.clone()], text, means, &hint));
+        found.push(broken(ProblemKind::DiskFailed, vec![name.clone()], text, means, &hint));
     } else if node.ledger_failed {
         let text = format!("{name} cannot write its ledger");
         let means = "it does not vote until it can; nothing that was acknowledged is lost";
         let hint = "check its agent's log; free disk space, mount the disk writable, or repair it if it hangs: the node then continues by itself";
-        found.push(finding("ledger_broken", vec![name.clone()], text, means, hint));
+        found.push(broken(ProblemKind::LedgerBroken, vec![name.clone()], text, means, hint));
     }
     if node.duplicate {
         let text = format!("another agent runs with the key of {name}, from a copy of its data directory");
         let means =
             "the agent that started later is rejected or ends, with its tasks; the node itself continues";
         let hint = "start the copy with an empty data directory; `covey report events` says where it is";
-        found.push(finding("duplicate_node", vec![name.clone()], text, means, hint));
+        found.push(broken(ProblemKind::DuplicateNode, vec![name.clone()], text, means, hint));
     }
     if let Some(disk) = node.disk
         && (node.min_free_disk.is_some()
@@ -74,14 +74,14 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
         let text = format!("the disk of {name} has {free} left");
         let means = "batch and free tasks are refused and evicted there; when the disk is full, all tasks are refused, and a voter cannot vote";
         let hint = "free space on the file system with its data directory: delete files of other programs; covey image prune; covey volume ls shows large volumes, and covey volume rm-files deletes files in them";
-        found.push(finding("disk", vec![name.clone()], text, means, hint));
+        found.push(broken(ProblemKind::Disk, vec![name.clone()], text, means, hint));
     }
     let behind = facts.newest_ledger_index().saturating_sub(node.applied);
     if behind > MAX_LEDGER_LAG {
         let text = format!("the ledger of {name} is {behind} entries behind");
         let means = "it shows old data while there is no placer, and would lose entries if the cell had to be recovered from it";
         let hint = "if it does not catch up, check its agent's log";
-        found.push(finding("ledger_behind", vec![name.clone()], text, means, hint));
+        found.push(broken(ProblemKind::LedgerBehind, vec![name.clone()], text, means, hint));
     }
     if let Some(ends) = node.certificate_ends_ms
         && ends < facts.now_ms.saturating_add(MIN_CERTIFICATE_MS)
@@ -95,24 +95,26 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
         let means =
             "it should have been renewed by now; once it has expired, the other nodes reject the node";
         let hint = "check its agent's log: it must reach a voter, and the clocks must agree";
-        found.push(finding("certificate", vec![name.clone()], text, means, hint));
+        found.push(broken(ProblemKind::Certificate, vec![name.clone()], text, means, hint));
     }
 }
 
-/// Reports a cell with mixed versions of covey. `nodes` yields each node's name and version.
-pub(super) fn versions<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Finding> {
+/// Reports a cell with mixed versions of covey.
+pub(super) fn versions(facts: &CellFacts) -> Option<Problem> {
     let mut by: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    nodes.for_each(|(name, version)| by.entry(version).or_default().push(name));
+    for node in facts.examined.values() {
+        by.entry(&node.version).or_default().push(&node.name);
+    }
     let each: Vec<String> =
         by.iter().map(|(version, nodes)| format!("{version} on {}", list(nodes))).collect();
     let text = format!("versions differ: {}", each.join("; "));
     let means = "this is normal during an upgrade of the cell, node by node";
     let hint = "covey cell upgrade BINARY, or install the newer package on the other nodes";
-    (by.len() > 1).then(|| note("versions", Vec::new(), text, means, hint))
+    (by.len() > 1).then(|| note(ProblemKind::Versions, Vec::new(), text, means, hint))
 }
 
 /// The agents' own warnings. Nodes with the same warning share one finding.
-pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Finding>) {
+pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Problem>) {
     let mut by: BTreeMap<&str, (Vec<String>, u64)> = BTreeMap::new();
     // After a disk has failed, the warnings are only its symptoms, and their hints would mislead.
     for node in facts.examined.values().filter(|node| !node.disk_failed) {
@@ -123,13 +125,14 @@ pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Finding>) {
             *at_ms = warned.at_ms.max(*at_ms);
         }
     }
-    for (text, (nodes, at_ms)) in by {
+    for (warning, (nodes, at_ms)) in by {
         let warn = if nodes.len() == 1 { "warns" } else { "warn" };
         let ago = approximate_duration(facts.now_ms.saturating_sub(at_ms));
-        let text = format!("{} {warn}: {text}", list(&nodes));
+        let text = format!("{} {warn}: {warning}", list(&nodes));
         let means = format!("that was noticed {ago} ago; it may be over by now");
         let hint = "follow the warning; a restart of the agent checks again and does not affect containers";
-        found.push(note("warning", nodes, text, &means, hint));
+        let topic = Some(warning.to_owned());
+        found.push(Problem { topic, ..note(ProblemKind::Warning, nodes, text, &means, hint) });
     }
 }
 
@@ -137,7 +140,7 @@ pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Finding>) {
 pub const CANNOT_FORWARD_LOGS: &str = "cannot forward logs";
 
 /// Operations that a node has been retrying for a long time.
-fn stuck(node: &NodeDiagnosis) -> Option<Finding> {
+fn stuck(node: &NodeDiagnosis) -> Option<Problem> {
     let stuck = node.warnings.iter().filter(|warned| warned.stuck);
     let mut texts: Vec<&str> = stuck.map(|warned| warned.text.as_str()).collect();
     if texts.is_empty() {
@@ -152,11 +155,11 @@ fn stuck(node: &NodeDiagnosis) -> Option<Finding> {
         "whatever depends on that operation waits"
     };
     let hint = "remove the cause; the agent then continues by itself";
-    Some(finding("retrying", vec![node.name.clone()], text, means, hint))
+    Some(broken(ProblemKind::Retrying, vec![node.name.clone()], text, means, hint))
 }
 
 /// Disks without IO weights. A hint only, since most machines are set up like this.
-pub(super) fn disks(facts: &CellFacts, found: &mut Vec<Finding>) {
+pub(super) fn disks(facts: &CellFacts, found: &mut Vec<Problem>) {
     let plain = |node: &&NodeDiagnosis| node.disk.is_some_and(|disk| disk.weighed == Some(false));
     let nodes: Vec<String> = facts.examined.values().filter(plain).map(|node| node.name.clone()).collect();
     if nodes.is_empty() {
@@ -166,5 +169,8 @@ pub(super) fn disks(facts: &CellFacts, found: &mut Vec<Finding>) {
     let text = format!("the {disk} of {} {is} not shared by weight", list(&nodes));
     let means = "IO of batch and free tasks may slow down production";
     let hint = "use the IO scheduler bfq, or io.cost on cgroup v2";
-    found.push(Finding { severity: Severity::Hint, ..finding("no_io_weights", nodes, text, means, hint) });
+    found.push(Problem {
+        severity: Severity::Hint,
+        ..note(ProblemKind::NoIoWeights, nodes, text, means, hint)
+    });
 }

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::Ledger;
-use model::{ids::NodeId, node::NodeFinding, util::text::truncate};
+use model::{ids::NodeId, util::text::truncate};
 use wire::diagnosis::NodeDiagnosis;
 
-use super::{CellFacts, Finding, backups, memory, network, node, services, tenants};
+use super::{CellFacts, Problem, network, node, of_examined_nodes, tenants};
 use crate::fair;
 
 const MAX_FINDINGS: usize = 16;
@@ -24,14 +24,14 @@ const PINGED_NODES: usize = 2;
 /// The state that a node carries from one self-check to the next.
 #[derive(Debug, Default)]
 pub struct SelfCheck {
-    findings: Vec<NodeFinding>,
+    findings: Vec<Problem>,
     checks: usize,
     /// The highest ledger index among the peers of the last check. `was_behind` records whether this node
     /// lagged far behind it.
     seen_index: u64,
     was_behind: bool,
-    /// The findings about relayed paths, by the node at the other end.
-    relayed: BTreeMap<NodeId, Finding>,
+    /// The findings about relayed paths.
+    relayed: Vec<Problem>,
     /// Whether the node is behind a router or uses a relay, so that its paths are likely to change.
     needs_relays: bool,
 }
@@ -58,8 +58,7 @@ impl SelfCheck {
     /// Records the node's relayed paths. [`SelfCheck::judge`] reports them, so that `covey node ls` can show them.
     pub fn note_paths(&mut self, own: &NodeDiagnosis, ledger: &Ledger) {
         let paths = own.relayed_paths().iter().take(MAX_RELAYED_PATHS);
-        self.relayed =
-            paths.map(|path| (path.node, network::paths::relayed(ledger, own.node, path))).collect();
+        self.relayed = paths.map(|path| network::paths::relayed(ledger, own.node, path)).collect();
         self.needs_relays = !self.relayed.is_empty() || network::paths::is_closed(ledger, own.node);
     }
 
@@ -74,7 +73,7 @@ impl SelfCheck {
         mut alive: BTreeMap<NodeId, String>,
         clock_conflicts: &BTreeMap<NodeId, String>,
         now_ms: u64,
-    ) -> Option<Vec<NodeFinding>> {
+    ) -> Option<Vec<Problem>> {
         own.peers.retain(|peer| !own.removed && alive.contains_key(&peer.node));
         alive.insert(own.node, own.name.clone());
         // In a busy cell, every copy lags slightly, so compare against the index that the peers had at the
@@ -87,45 +86,44 @@ impl SelfCheck {
         let examined = [(own.node, own.clone())].into();
         let facts =
             CellFacts { this_node, now_ms, roster: alive, examined, known_index, ..CellFacts::default() };
-        let unreached = own.peers.iter().filter_map(|peer| {
-            Some((network::no_connection(&facts, own.node, peer.node, peer.error.as_ref()?), Some(peer.node)))
-        });
-        let conflicts =
-            clock_conflicts.iter().map(|(id, name)| (network::clock_conflict(name, ""), Some(*id)));
-        let mut all: Vec<_> = own_findings(&facts, &own).map(|found| (found, None)).collect();
-        all.extend(unreached.chain(conflicts));
-        all.extend(self.relayed.iter().map(|(peer, found)| (found.clone(), Some(*peer))));
-        all.sort_by_key(|(finding, _)| finding.severity);
-        let report = |(Finding { severity, kind, text, hint, .. }, peer)| {
-            let before = self.findings.iter().find(|old| old.kind == kind && old.peer == peer);
-            let text = truncate(text, MAX_TEXT_BYTES);
-            let hint = truncate(hint, MAX_TEXT_BYTES);
-            let since_ms = before.map_or(now_ms, |old| old.since_ms);
-            NodeFinding { severity, kind: kind.to_owned(), text, hint, peer, tenant: None, since_ms }
-        };
-        let mut found: Vec<NodeFinding> = all.into_iter().take(MAX_FINDINGS).map(report).collect();
+        let mut found: Vec<Problem> = own_findings(&facts, &own).collect();
+        for peer in &own.peers {
+            found.extend(
+                peer.error.as_ref().map(|why| network::no_connection(&facts, own.node, peer.node, why)),
+            );
+        }
+        for (id, name) in clock_conflicts {
+            found.push(Problem { peer: Some(*id), ..network::clock_conflict(name, "") });
+        }
+        found.extend(self.relayed.iter().cloned());
+        found.sort_by_key(|problem| problem.severity);
+        found.truncate(MAX_FINDINGS);
         // Tenants get the room that is left, so that they cannot hide a finding about the node.
         let room = MAX_FINDINGS - found.len();
-        for reached in fair::take(own.tenant_limits.clone(), room, |reached| reached.owner.clone()) {
-            let finding = report((tenants::reached_limit(&reached, &own.name), None));
-            let before = self.findings.iter().find(|old| old.text == finding.text);
-            let since_ms = before.map_or(now_ms, |old| old.since_ms);
-            found.push(NodeFinding { tenant: Some(reached.owner), since_ms, ..finding });
-        }
+        let limits = fair::take(own.tenant_limits.clone(), room, |reached| reached.owner.clone());
+        found.extend(limits.into_iter().map(|reached| tenants::reached_limit(&reached, &own.name)));
+        let found = found.into_iter().map(|problem| self.to_report(problem, now_ms)).collect();
         (std::mem::replace(&mut self.findings, found) != self.findings).then(|| self.findings.clone())
+    }
+
+    /// Keeps only what the placer receives, so that a change of another field causes no report.
+    fn to_report(&self, problem: Problem, now_ms: u64) -> Problem {
+        let Problem { severity, kind, cause, hint, peer, owner, topic, .. } = problem;
+        let topic = topic.map(|topic| truncate(topic, MAX_TEXT_BYTES));
+        let is_same =
+            |old: &&Problem| old.kind == kind && old.peer == peer && old.owner == owner && old.topic == topic;
+        let since_ms = self.findings.iter().find(is_same).map_or(Some(now_ms), |old| old.since_ms);
+        let hint = truncate(hint, MAX_TEXT_BYTES);
+        let cause = truncate(cause, MAX_TEXT_BYTES);
+        Problem { hint, peer, owner, topic, since_ms, ..Problem::new(severity, kind, cause) }
     }
 }
 
-fn own_findings(facts: &CellFacts, own: &NodeDiagnosis) -> impl Iterator<Item = Finding> {
-    let mut found = Vec::new();
-    if !network::own_clock(facts, &mut found) {
+fn own_findings(facts: &CellFacts, own: &NodeDiagnosis) -> impl Iterator<Item = Problem> {
+    let mut found = Vec::from_iter(network::own_clock(facts));
+    if found.is_empty() {
         network::clocks(facts, &mut found);
     }
-    node::node_findings(facts, own, &mut found);
-    found.extend(services::name_findings(own));
-    memory::killed(facts, &mut found);
-    found.extend(backups::missed(own, facts.now_ms));
-    node::warnings(facts, &mut found);
-    node::disks(facts, &mut found);
+    found.extend(of_examined_nodes(facts));
     found.into_iter().filter(|finding| finding.nodes.contains(&own.name))
 }

@@ -1,12 +1,9 @@
 //! Findings about what an operator still has to resolve after a recovery.
 
-use super::{CellFacts, Finding, finding, list, note};
-
-/// The kind of a finding about a held change.
-pub(super) const HELD: &str = "held";
+use super::{CellFacts, Problem, ProblemKind, broken, list, note};
 
 /// Reports a member that presents a certificate from another authority.
-pub(super) fn other_authority(facts: &CellFacts, name: String) -> Finding {
+pub(super) fn other_authority(facts: &CellFacts, name: String) -> Problem {
     let (text, means, hint) = match &facts.trust_command {
         Some(command) => (
             format!("{name} does not trust the cell's new authority"),
@@ -23,10 +20,10 @@ pub(super) fn other_authority(facts: &CellFacts, name: String) -> Finding {
             ),
         ),
     };
-    finding("other_authority", vec![name], text, means, &hint)
+    broken(ProblemKind::OtherAuthority, vec![name], text, means, &hint)
 }
 
-pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
+pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Problem>) {
     for (voter, copy) in facts.examined.values().filter_map(|node| Some((node, node.newer_copy?))) {
         let copy = facts.name(copy);
         let text =
@@ -34,7 +31,7 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
         let means =
             "it was damaged or restored from a backup; the cell accepts no changes and places no tasks";
         let hint = format!("run `covey cell recover` on {copy}");
-        found.push(finding("ledger_behind", vec![voter.name.clone()], text, means, &hint));
+        found.push(broken(ProblemKind::LedgerBehind, vec![voter.name.clone()], text, means, &hint));
     }
     if !facts.unheard.is_empty() {
         let mut names = facts.names(facts.unheard.iter().copied());
@@ -42,7 +39,7 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
         let text = format!("unreachable since the recovery: {}", list(&names));
         let means = "they may still run tasks behind a network failure, so no strict singleton is restarted";
         let hint = format!("start them; or, if they are off: covey cell recover --off {}", names.join(","));
-        found.push(note("unheard", names, text, means, &hint));
+        found.push(note(ProblemKind::Unheard, names, text, means, &hint));
     }
     for (name, held) in &facts.held {
         let node = facts.name(held.node);
@@ -52,7 +49,7 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
         );
         let means = "the change is held: it has no effect, but tasks that it started keep running";
         let hint = format!("covey cell recover adopt {name}, or covey cell recover drop {name}");
-        found.push(finding(HELD, vec![node], text, means, &hint));
+        found.push(broken(ProblemKind::Held, vec![node], text, means, &hint));
     }
     let jobs = facts.examined.values().flat_map(|node| &node.held_jobs).map(ToString::to_string);
     for name in jobs.filter(|name| !facts.held.contains_key(name)) {
@@ -61,6 +58,6 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
         let hint = format!(
             "wait for a node that has the job; or covey cell recover drop {name}, and run its file again"
         );
-        found.push(finding("held_tasks", Vec::new(), text, means, &hint));
+        found.push(broken(ProblemKind::HeldTasks, Vec::new(), text, means, &hint));
     }
 }

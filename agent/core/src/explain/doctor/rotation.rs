@@ -2,14 +2,14 @@
 
 use ledger::{Ledger, Rotation};
 
-use super::{Finding, Severity, approximate_duration, finding, list};
+use super::{Problem, ProblemKind, Severity, approximate_duration, broken, list};
 use crate::cell::recovery::names;
 
 /// A rotation that takes this much longer than its grace period is stuck, in milliseconds.
 const MAX_DELAY_MS: u64 = 5 * 60_000;
 
 /// Reports an unfinished rotation, and any nodes that missed one. `now_ms` is Unix time.
-pub fn rotation_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+pub(crate) fn rotation_findings(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
     let mut found = Vec::from_iter(ledger.running_rotation().map(|it| unfinished(ledger, it, now_ms)));
     let missed = names(ledger, ledger.missed_rotation());
     if !missed.is_empty() {
@@ -20,12 +20,12 @@ pub fn rotation_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
         );
         let text = format!("{} missed a rotation of the cell's authority", list(&missed));
         let means = "the cell refuses such a node; with a new token it returns with its id, its volumes and its tasks";
-        found.push(finding("missed_rotation", missed, text, means, &hint));
+        found.push(broken(ProblemKind::MissedRotation, missed, text, means, &hint));
     }
     found
 }
 
-fn unfinished(ledger: &Ledger, rotation: &Rotation, now_ms: u64) -> Finding {
+fn unfinished(ledger: &Ledger, rotation: &Rotation, now_ms: u64) -> Problem {
     let age_ms = now_ms.saturating_sub(rotation.started_ms);
     let waiting = rotation.waiting.difference(&rotation.missed).copied();
     let nodes = names(ledger, waiting.filter(|node| ledger.roster.contains_key(node)));
@@ -40,7 +40,8 @@ fn unfinished(ledger: &Ledger, rotation: &Rotation, now_ms: u64) -> Finding {
     );
     let hint =
         "`covey cell rotate --finish` ends the wait for users; a rotation needs a majority of the voters";
-    let found = finding("rotation_unfinished", nodes, text, "the old authority is still accepted", hint);
+    let found =
+        broken(ProblemKind::RotationUnfinished, nodes, text, "the old authority is still accepted", hint);
     let is_stuck = age_ms > rotation.grace_ms.saturating_add(MAX_DELAY_MS);
-    Finding { severity: if is_stuck { Severity::Problem } else { Severity::Note }, ..found }
+    Problem { severity: if is_stuck { Severity::Broken } else { Severity::Note }, ..found }
 }

@@ -3,7 +3,7 @@
 
 use wire::diagnosis::{NodeDiagnosis, ReachedLimit};
 
-use super::{Finding, note};
+use super::{Problem, ProblemKind, note};
 
 /// The maximum number of limits that a node reports.
 pub const MAX_LIMITS: usize = 16;
@@ -14,17 +14,19 @@ pub fn describe(reached: &ReachedLimit, node: &str) -> String {
     format!("{owner} has reached their limit of {resource} on {node} ({limit})")
 }
 
-pub(super) fn reached_limits(node: &NodeDiagnosis) -> impl Iterator<Item = Finding> {
+pub(super) fn reached_limits(node: &NodeDiagnosis) -> impl Iterator<Item = Problem> {
     node.tenant_limits.iter().take(MAX_LIMITS).map(|reached| reached_limit(reached, &node.name))
 }
 
 /// Returns a finding whose hint is a command.
-pub(super) fn reached_limit(reached: &ReachedLimit, node: &str) -> Finding {
+pub(super) fn reached_limit(reached: &ReachedLimit, node: &str) -> Problem {
     let owner = &reached.owner;
     let command = match &reached.option {
         Some(option) => format!("covey user quota bounds {owner} {option}"),
         None => format!("covey report events --about {node}"),
     };
     let means = format!("the node holds {owner} to this limit, so that enough is left for other owners");
-    note("tenant_limit", vec![node.to_owned()], describe(reached, node), &means, &command)
+    let problem =
+        note(ProblemKind::TenantLimit, vec![node.to_owned()], describe(reached, node), &means, &command);
+    Problem { owner: Some(owner.clone()), topic: Some(reached.resource.to_string()), ..problem }
 }

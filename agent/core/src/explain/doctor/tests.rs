@@ -68,12 +68,12 @@ impl CellFacts {
         }
     }
 
-    fn kinds(&self) -> Vec<(&'static str, Vec<String>)> {
+    fn kinds(&self) -> Vec<(ProblemKind, Vec<String>)> {
         diagnose(self).into_iter().map(|finding| (finding.kind, finding.nodes)).collect()
     }
 }
 
-fn of(kind: &'static str, nodes: &[&str]) -> (&'static str, Vec<String>) {
+fn of(kind: ProblemKind, nodes: &[&str]) -> (ProblemKind, Vec<String>) {
     (kind, nodes.iter().map(|node| (*node).to_owned()).collect())
 }
 
@@ -88,7 +88,7 @@ fn a_removed_node_says_so_and_not_that_all_others_are_gone() {
     facts.node(1).removed = true;
     facts.examined.retain(|id, _| *id == facts.this_node);
     facts.alive = [facts.this_node].into();
-    assert_eq!(facts.kinds(), [of("removed", &["n1"])]);
+    assert_eq!(facts.kinds(), [of(ProblemKind::Removed, &["n1"])]);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_clock_in_the_past_is_named_on_both_sides_and_nothing_is_to_be_removed() {
     facts.alive.remove(&NodeId(3));
     facts.clock_conflicts = [NodeId(3)].into();
     let found = diagnose(&facts);
-    assert_eq!((found[0].kind, found[0].nodes.as_slice()), ("clock", &["n3".to_owned()][..]));
+    assert_eq!((found[0].kind, found[0].nodes.as_slice()), (ProblemKind::Clock, &["n3".to_owned()][..]));
     assert!(found.iter().all(|finding| !finding.hint.contains("node rm")), "{found:?}");
     // From n3's point of view, no node is reachable. A voter may have issued itself a certificate that
     // matches its own clock.
@@ -108,10 +108,10 @@ fn a_clock_in_the_past_is_named_on_both_sides_and_nothing_is_to_be_removed() {
     facts.loses(1);
     facts.loses(2);
     let mut early = CellFacts { now_ms: 946_684_800_000, ..facts };
-    assert_eq!(early.kinds(), [of("clock", &["n3"])]);
+    assert_eq!(early.kinds(), [of(ProblemKind::Clock, &["n3"])]);
     early.node(3).certificate_begins_ms = Some(0);
     early.clock_conflicts = [NodeId(1), NodeId(2)].into();
-    assert_eq!(early.kinds(), [of("clock", &["n3"])]);
+    assert_eq!(early.kinds(), [of(ProblemKind::Clock, &["n3"])]);
     assert!(diagnose(&early)[0].hint.contains("timedatectl"));
 }
 
@@ -120,7 +120,7 @@ fn another_cell_at_the_address_of_a_node_is_named() {
     let mut facts = well();
     facts.loses(3);
     facts.other_cells = [NodeId(3)].into();
-    assert_eq!(facts.kinds()[0], of("other_cell", &["n3"]));
+    assert_eq!(facts.kinds()[0], of(ProblemKind::OtherCell, &["n3"]));
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn both_sides_of_a_new_authority_are_told_to_trust_it() {
     let mut facts = well();
     facts.loses(3);
     facts.other_authorities = [NodeId(3)].into();
-    assert_eq!(facts.kinds()[0], of("other_authority", &["n3"]));
+    assert_eq!(facts.kinds()[0], of(ProblemKind::OtherAuthority, &["n3"]));
     assert!(diagnose(&facts)[0].hint.contains("`covey cell recover trust` command here"));
     facts.trust_command = Some("covey cell recover trust A F".into());
     assert_eq!(diagnose(&facts)[0].hint, "on n3: covey cell recover trust A F");
@@ -144,7 +144,7 @@ fn held_changes_are_listed_by_name_whichever_node_reported_them() {
             facts.held.insert(name.into(), Arc::new(held));
         }
         let found = diagnose(&facts);
-        let names: Vec<_> = found.iter().filter_map(|finding| finding.text.split(' ').next()).collect();
+        let names: Vec<_> = found.iter().filter_map(|finding| finding.cause.split(' ').next()).collect();
         assert_eq!(names, ["root/late", "root/web"]);
     }
 }
@@ -154,8 +154,8 @@ fn orphans_are_reported_with_the_command_that_removes_them() {
     let mut facts = well();
     facts.node(2).orphans = vec![Orphan { node: NodeId(9), dir: "/var/lib/covey".into(), containers: 2 }];
     let found = diagnose(&facts);
-    assert_eq!(facts.kinds(), [of("orphans", &["n2"])]);
-    assert!(found[0].text.contains("/var/lib/covey") && found[0].hint == "covey node prune n2", "{found:?}");
+    assert_eq!(facts.kinds(), [of(ProblemKind::Orphans, &["n2"])]);
+    assert!(found[0].cause.contains("/var/lib/covey") && found[0].hint == "covey node prune n2", "{found:?}");
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn equal_warnings_of_several_nodes_are_one_finding() {
     facts.node(3).warnings = vec![warned("no PSI", 60), warned("its cgroups lie", 7)];
     let found = diagnose(&facts);
     let said: Vec<_> =
-        found.iter().map(|f| (f.severity, f.text.as_str(), f.means.split(';').next().unwrap())).collect();
+        found.iter().map(|f| (f.severity, f.cause.as_str(), f.effect.split(';').next().unwrap())).collect();
     assert_eq!(
         said,
         [
@@ -182,33 +182,37 @@ fn a_dead_voter_is_gone_and_its_vote_away() {
     let mut facts = well();
     facts.loses(3);
     facts.alive.remove(&NodeId(3));
-    assert_eq!(facts.kinds(), [of("gone", &["n3"]), of("voter_away", &["n3"])]);
-    let means = &diagnose(&facts)[1].means;
+    assert_eq!(facts.kinds(), [of(ProblemKind::Gone, &["n3"]), of(ProblemKind::VoterAway, &["n3"])]);
+    let means = &diagnose(&facts)[1].effect;
     assert!(means.starts_with("2 of 3 voters are left: if one of them fails"), "{means}");
     facts.loses(2);
     // Membership has not noticed yet.
     assert_eq!(
         facts.kinds(),
-        [of("gone", &["n3"]), of("no_majority", &["n2", "n3"]), of("not_answering", &["n2"])]
+        [
+            of(ProblemKind::Gone, &["n3"]),
+            of(ProblemKind::NoMajority, &["n2", "n3"]),
+            of(ProblemKind::NotAnswering, &["n2"])
+        ]
     );
-    assert!(diagnose(&facts)[0].means.ends_with("if they have capacity"));
+    assert!(diagnose(&facts)[0].effect.ends_with("if they have capacity"));
     facts.node(1).is_placer = false;
-    assert!(diagnose(&facts)[0].means.ends_with("once there is a placer"));
+    assert!(diagnose(&facts)[0].effect.ends_with("once there is a placer"));
 }
 
 #[test]
 fn a_node_that_refuses_tasks_for_its_disk_is_named() {
     let mut facts = well();
     facts.node(2).min_free_disk = Some(400 << 20);
-    assert_eq!(facts.kinds(), [of("disk", &["n2"])]);
+    assert_eq!(facts.kinds(), [of(ProblemKind::Disk, &["n2"])]);
 }
 
 #[test]
 fn a_drained_voter_that_nobody_can_replace_is_noted() {
     let mut facts = well();
     facts.drained.insert(NodeId(3));
-    assert_eq!(facts.kinds(), [of("drained_voter", &["n3"])]);
-    let means = &diagnose(&facts)[0].means;
+    assert_eq!(facts.kinds(), [of(ProblemKind::DrainedVoter, &["n3"])]);
+    let means = &diagnose(&facts)[0].effect;
     assert!(means.starts_with("while it is off, 2 of 3 voters are left"), "{means}");
 }
 
@@ -222,7 +226,7 @@ fn a_cut_is_named_by_its_ends() {
     let found = diagnose(&facts);
     assert_eq!(found.len(), 1);
     assert_eq!(
-        found[0].text,
+        found[0].cause,
         "n2 does not reach n3: it does not answer; the link works only in the other direction"
     );
 
@@ -232,8 +236,8 @@ fn a_cut_is_named_by_its_ends() {
     facts.unresponsive.insert(NodeId(3), "no answer in 3 s".into());
     facts.node(1).peers[1].rtt_us = None;
     let found = diagnose(&facts);
-    assert_eq!(found[0].kind, "unreachable");
-    assert_eq!(found[0].text, "n3 answers n2, but not n1: no answer in 3 s");
+    assert_eq!(found[0].kind, ProblemKind::Unreachable);
+    assert_eq!(found[0].cause, "n3 answers n2, but not n1: no answer in 3 s");
 }
 
 #[test]
@@ -252,9 +256,9 @@ fn the_clock_that_is_alone_is_the_wrong_one() {
         }
     };
     skew(&mut facts, [3_600_000, 0]);
-    assert_eq!(diagnose(&facts)[0].text, "the clock of n2 is 60 min ahead of the others'");
+    assert_eq!(diagnose(&facts)[0].cause, "the clock of n2 is 60 min ahead of the others'");
     skew(&mut facts, [-5000, -5000]);
-    assert_eq!(diagnose(&facts)[0].text, "the clock of n1 is 5 s ahead of the others'");
+    assert_eq!(diagnose(&facts)[0].cause, "the clock of n1 is 5 s ahead of the others'");
     skew(&mut facts, [-1500, 1500]);
     assert_eq!(diagnose(&facts), []);
 }
@@ -262,26 +266,29 @@ fn the_clock_that_is_alone_is_the_wrong_one() {
 #[test]
 fn each_problem_of_a_node_is_a_finding() {
     type Harm = fn(&mut NodeDiagnosis);
-    let harms: [(&str, Harm); 6] = [
-        ("ledger_broken", |node| node.ledger_failed = true),
-        ("duplicate_node", |node| node.duplicate = true),
-        ("disk", |node| {
+    let harms: [(ProblemKind, Harm); 6] = [
+        (ProblemKind::LedgerBroken, |node| node.ledger_failed = true),
+        (ProblemKind::DuplicateNode, |node| node.duplicate = true),
+        (ProblemKind::Disk, |node| {
             node.disk = Some(DiskState { free_bytes: 100 << 20, size_bytes: 10 << 30, weighed: None })
         }),
-        ("certificate", |node| node.certificate_ends_ms = Some(NOW + 3_600_000)),
-        ("certificate", |node| node.certificate_ends_ms = Some(NOW - 1)),
-        ("versions", |node| node.version = "0.2.0".into()),
+        (ProblemKind::Certificate, |node| node.certificate_ends_ms = Some(NOW + 3_600_000)),
+        (ProblemKind::Certificate, |node| node.certificate_ends_ms = Some(NOW - 1)),
+        (ProblemKind::Versions, |node| node.version = "0.2.0".into()),
     ];
     for (kind, harm) in harms {
         let mut facts = well();
         harm(facts.node(2));
         let found = diagnose(&facts);
         assert_eq!(found.iter().map(|finding| finding.kind).collect::<Vec<_>>(), [kind]);
-        assert_eq!(found[0].severity == Severity::Note, kind == "versions");
+        assert_eq!(found[0].severity == Severity::Note, kind == ProblemKind::Versions);
     }
     let mut facts = well();
     facts.node(3).applied = 1_000_000;
-    assert_eq!(facts.kinds(), [of("ledger_behind", &["n1"]), of("ledger_behind", &["n2"])]);
+    assert_eq!(
+        facts.kinds(),
+        [of(ProblemKind::LedgerBehind, &["n1"]), of(ProblemKind::LedgerBehind, &["n2"])]
+    );
     // A small disk that is half empty.
     let mut facts = well();
     facts.node(2).disk = Some(DiskState { free_bytes: 100 << 20, size_bytes: 200 << 20, weighed: None });
@@ -292,19 +299,19 @@ fn each_problem_of_a_node_is_a_finding() {
 fn placers_and_those_who_do_not_report_to_them() {
     let mut facts = well();
     facts.node(1).not_reporting = vec![NodeId(2)];
-    assert_eq!(facts.kinds(), [of("not_reporting", &["n2"])]);
+    assert_eq!(facts.kinds(), [of(ProblemKind::NotReporting, &["n2"])]);
     let mut facts = well();
     facts.node(2).is_placer = true;
-    assert_eq!(facts.kinds(), [of("placers", &["n1", "n2"])]);
+    assert_eq!(facts.kinds(), [of(ProblemKind::Placers, &["n1", "n2"])]);
     let mut facts = well();
     facts.node(1).is_placer = false;
-    assert_eq!(facts.kinds(), [of("no_placer", &[])]);
+    assert_eq!(facts.kinds(), [of(ProblemKind::NoPlacer, &[])]);
     let mut facts = well();
     facts.voters = [NodeId(1)].into();
     for id in [2, 3] {
         facts.node(id).voter = false;
     }
-    assert_eq!(facts.kinds(), [of("voters_settling", &[])]);
+    assert_eq!(facts.kinds(), [of(ProblemKind::VotersSettling, &[])]);
 }
 
 #[test]
@@ -319,9 +326,9 @@ fn disks_that_could_be_shared_better_are_a_hint_that_comes_last() {
         (found.len(), found[0].severity, &found[0].nodes[..]),
         (1, Severity::Hint, &["n1", "n3"].map(String::from)[..])
     );
-    assert_eq!(found[0].text, "the disks of n1 and n3 are not shared by weight");
+    assert_eq!(found[0].cause, "the disks of n1 and n3 are not shared by weight");
     facts.node(2).version = "0.2.0".into();
-    assert_eq!(diagnose(&facts).last().unwrap().kind, "no_io_weights");
+    assert_eq!(diagnose(&facts).last().unwrap().kind, ProblemKind::NoIoWeights);
 }
 
 #[test]
@@ -347,7 +354,7 @@ fn oom_kills_are_reported_by_job() {
     facts.node(1).oom_killed = vec![killed(0, 3, Cause::OomLimit), killed(2, 4, Cause::OomLimit)];
     facts.node(2).oom_killed = vec![killed(1, 1, Cause::OomLimit), killed(3, 1, Cause::OomHost)];
     let found = diagnose(&facts);
-    let said: Vec<_> = found.iter().map(|f| (f.severity, f.nodes.len(), f.text.as_str())).collect();
+    let said: Vec<_> = found.iter().map(|f| (f.severity, f.nodes.len(), f.cause.as_str())).collect();
     assert_eq!(
         said,
         [
@@ -372,20 +379,24 @@ fn quotas_that_promise_more_than_the_cell_has_are_a_problem() {
     facts.promised = Resources::new(10_000, 8 << 30);
     assert_eq!(facts.kinds(), []);
     facts.examined.values_mut().for_each(|node| node.capacity = Resources::new(3_000, 8 << 30));
-    assert_eq!(facts.kinds(), [of("promised", &[])]);
-    let text = &diagnose(&facts)[0].text;
+    assert_eq!(facts.kinds(), [of(ProblemKind::Promised, &[])]);
+    let text = &diagnose(&facts)[0].cause;
     assert_eq!(text, "cpu: the quotas of production promise 10, and the nodes that respond have 9");
 }
 
 /// The findings of n1 if they have changed: their kinds, peers and times.
-fn judge(check: &mut SelfCheck, facts: &CellFacts, later_ms: u64) -> Option<Vec<(String, Option<u64>, u64)>> {
+fn judge(
+    check: &mut SelfCheck,
+    facts: &CellFacts,
+    later_ms: u64,
+) -> Option<Vec<(ProblemKind, Option<u64>, u64)>> {
     let own = facts.examined[&NodeId(1)].clone();
     let alive = facts.roster.clone();
     let found = check.judge(own, alive, &BTreeMap::new(), NOW + later_ms)?;
     Some(
         found
             .into_iter()
-            .map(|found| (found.kind, found.peer.map(|id| id.0), found.since_ms - NOW))
+            .map(|found| (found.kind, found.peer.map(|id| id.0), found.since_ms.unwrap() - NOW))
             .collect(),
     )
 }
@@ -400,8 +411,11 @@ fn a_node_reports_only_its_own_problems_and_keeps_their_times() {
     judge(check, &facts, 0);
     facts.node(1).min_free_disk = Some(1);
     facts.node(1).peers[1].error = Some("timeout".into());
-    let expected =
-        [("clock".into(), None, 0), ("disk".into(), None, 5), ("no_connection".into(), Some(3), 5)];
+    let expected = [
+        (ProblemKind::Clock, None, 0),
+        (ProblemKind::Disk, None, 5),
+        (ProblemKind::NoConnection, Some(3), 5),
+    ];
     assert_eq!(judge(check, &facts, 5).unwrap(), expected);
 }
 
@@ -413,7 +427,7 @@ fn a_ledger_is_behind_if_it_lacks_what_others_had_at_the_check_before() {
         (facts.node(1).applied, facts.node(1).peers[0].applied) = (index - 500, Some(index));
         assert_eq!((judge(check, &facts, 0), check.pause_ms()), (None, 15_000), "it follows a busy cell");
     }
-    assert_eq!(judge(check, &facts, 0).unwrap(), [("ledger_behind".into(), None, 0)]);
+    assert_eq!(judge(check, &facts, 0).unwrap(), [(ProblemKind::LedgerBehind, None, 0)]);
     facts.node(1).applied = 2_000;
     assert_eq!(judge(check, &facts, 0), Some(vec![]));
 }
@@ -431,7 +445,7 @@ fn a_node_pings_all_its_neighbours_in_turn_and_a_note_causes_no_more_checks() {
         let changed = judge(check, &facts, round * 60_000);
         assert_eq!(
             (changed, check.pause_ms()),
-            ((round == 0).then(|| vec![("warning".into(), None, 0)]), 60_000)
+            ((round == 0).then(|| vec![(ProblemKind::Warning, None, 0)]), 60_000)
         );
     }
     assert_eq!((Vec::from_iter(pinged), check.peers(&[]).len()), (neighbours, 0));
@@ -443,8 +457,8 @@ fn a_slow_node_reports_the_finding_that_placement_reads() {
     facts.node(1).slow = Some(wire::diagnosis::SlowPart::Disk);
     let found =
         SelfCheck::default().judge(facts.node(1).clone(), BTreeMap::new(), &BTreeMap::new(), NOW).unwrap();
-    assert_eq!(found[0].kind, model::node::SLOW_NODE);
-    assert!(found[0].text.starts_with("n1 is slow: for five minutes, waits for its disk"), "{found:?}");
+    assert_eq!(found[0].kind, ProblemKind::SlowNode);
+    assert!(found[0].cause.starts_with("n1 is slow: for five minutes, waits for its disk"), "{found:?}");
 }
 
 #[test]
@@ -454,7 +468,7 @@ fn an_operation_that_keeps_failing_is_a_problem_in_the_self_check() {
     let found =
         SelfCheck::default().judge(own, Default::default(), &Default::default(), NOW).unwrap_or_default();
     let text = "n1 keeps retrying: cannot write: full";
-    assert!(found.iter().any(|finding| finding.severity.is_problem() && finding.text == text), "{found:?}");
+    assert!(found.iter().any(|finding| finding.severity.is_problem() && finding.cause == text), "{found:?}");
 }
 
 #[test]
@@ -463,5 +477,5 @@ fn a_receiver_of_logs_that_is_down_is_said_not_to_affect_tasks() {
     let mut facts = well();
     facts.examined.get_mut(&NodeId(1)).unwrap().warnings.push(warning);
     let found = diagnose(&facts);
-    assert!(found.iter().any(|finding| finding.means.starts_with("tasks are not affected")), "{found:?}");
+    assert!(found.iter().any(|finding| finding.effect.starts_with("tasks are not affected")), "{found:?}");
 }

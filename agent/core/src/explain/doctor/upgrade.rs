@@ -1,26 +1,26 @@
 //! Findings about upgrades of the agents.
 
-use ledger::{Upgrade, UpgradeState};
+use ledger::UpgradeState;
 
-use super::{CellFacts, Finding, note};
+use super::{CellFacts, Problem, ProblemKind, note};
 
 /// Reports an unfinished upgrade: all responding nodes support a higher level than the ledger uses.
-pub(super) fn unfinished(facts: &CellFacts) -> Option<Finding> {
+pub(super) fn unfinished(facts: &CellFacts) -> Option<Problem> {
     let known = facts.examined.values().map(|node| node.ledger_level).min()?;
     let text = format!("the ledger has level {}, and the nodes know {known}", facts.ledger_level);
     let means =
         "a downgrade is still possible; features of the new version that change the ledger are refused";
     let hint = "covey cell upgrade --finish; or wait: the level rises a day after the last node was upgraded";
-    let finding = note("upgrade_unfinished", Vec::new(), text, means, hint);
+    let finding = note(ProblemKind::UpgradeUnfinished, Vec::new(), text, means, hint);
     // A node without a copy of the ledger has no roster.
     (known > facts.ledger_level && !facts.roster.is_empty()).then_some(finding)
 }
 
-pub(super) fn failed(upgrade: Option<&Upgrade>) -> Option<Finding> {
-    let upgrade = upgrade.filter(|upgrade| upgrade.state == UpgradeState::Failed)?;
+pub(super) fn failed(facts: &CellFacts) -> Option<Problem> {
+    let upgrade = facts.ledger.upgrade.as_ref().filter(|upgrade| upgrade.state == UpgradeState::Failed)?;
     let why = upgrade.reason.as_ref().map(ToString::to_string).unwrap_or_default();
     let text = format!("the upgrade to covey {} has failed: {why}", upgrade.release.version);
     let means = "nodes that were already upgraded run the new version, and the others run the old one";
     let hint = "read the agent's log on that node; then upgrade again, or cancel: covey cell upgrade --abort";
-    Some(note("upgrade_failed", Vec::new(), text, means, hint))
+    Some(note(ProblemKind::UpgradeFailed, Vec::new(), text, means, hint))
 }

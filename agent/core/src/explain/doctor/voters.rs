@@ -7,10 +7,30 @@ use std::collections::BTreeSet;
 use model::ids::NodeId;
 use placement::voters;
 
-use super::{CellFacts, Finding, Severity, finding, list, note, voter_loss};
+use super::{CellFacts, Problem, ProblemKind, Severity, broken, list, note, voter_loss};
+
+/// Describes a cell that has no placer while `answering` of `all` voters respond. `silent` names the nodes that do not.
+pub(crate) fn without_placer(answering: usize, all: usize, silent: Vec<String>) -> Problem {
+    let kind = if answering * 2 > all { ProblemKind::NoPlacer } else { ProblemKind::NoMajority };
+    let mut text = match answering {
+        _ if kind == ProblemKind::NoPlacer => "no placer answers".to_owned(),
+        0 => "no voter answers".to_owned(),
+        1 => format!("only 1 of {all} voters answers"),
+        _ => format!("only {answering} of {all} voters answer"),
+    };
+    if !silent.is_empty() {
+        text += &format!(" (no response from {})", list(&silent));
+    }
+    let means = "running tasks continue, but the cell accepts no changes and places no tasks";
+    let hint = match kind {
+        ProblemKind::NoPlacer => "check again in a moment; if it persists, check the voters' logs",
+        _ => "bring back voters until a majority answers; if they are lost: covey cell recover",
+    };
+    broken(kind, silent, text, means, hint)
+}
 
 /// Reports unresponsive voters, a lost quorum, a missing placer, or too few voters.
-pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
+pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Problem>) {
     // These cases have their own findings, with a different remedy.
     let awaits_trust = !facts.other_authorities.is_empty() && facts.trust_command.is_none();
     if awaits_trust || facts.examined.values().any(|node| node.newer_copy.is_some()) {
@@ -24,22 +44,10 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
     let has_placer = facts.examined.values().any(|node| node.is_placer);
     let missing = list(&facts.names(away.iter().copied()));
     let target = voters::target_size(full_nodes);
-    if !majority {
-        let text = match voters.len() {
-            // A node that never voted does not know the voters.
-            0 => "no voter answers".to_owned(),
-            all => format!("{} of {all} voters answer; missing: {missing}", here.len()),
-        };
-        let means = "the cell accepts no changes and places no tasks; running tasks continue, and displayed data may be old";
-        let hint = "bring back voters until a majority answers; if they are lost: covey cell recover";
-        found.push(finding("no_majority", facts.names(away), text, means, hint));
-    } else if !has_placer {
-        let text = "no node acts as the placer".to_owned();
-        let means =
-            "the cell accepts no changes and places no tasks; after a failure this lasts a second or two";
-        let hint = delays::election_hint(facts)
-            .unwrap_or_else(|| "check again in a moment; if it persists, check the voters' logs".to_owned());
-        found.push(finding("no_placer", Vec::new(), text, means, &hint));
+    if !majority || !has_placer {
+        let problem = without_placer(here.len(), voters.len(), facts.names(away));
+        let hint = delays::election_hint(facts).filter(|_| majority).unwrap_or(problem.hint);
+        found.push(Problem { hint, ..problem });
     } else if !away.is_empty() {
         let does = if away.len() == 1 { "does" } else { "do" };
         let text = format!("{} of {} voters {does} not answer: {missing}", away.len(), voters.len());
@@ -53,23 +61,23 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
             }
             false => "start its agent again, or add a node; if it never comes back: covey node rm NAME",
         };
-        found.push(note("voter_away", facts.names(away), text, &means, hint));
+        found.push(note(ProblemKind::VoterAway, facts.names(away), text, &means, hint));
     } else if voters.len() < target {
         let text = format!("{} of {full_nodes} nodes vote, and {target} should", voters.len());
         let means = "the ledger tolerates fewer failures than it could";
         let hint = "nothing: more nodes get a vote within seconds; check again then";
-        found.push(note("voters_settling", Vec::new(), text, means, hint));
+        found.push(note(ProblemKind::VotersSettling, Vec::new(), text, means, hint));
     }
 }
 
 /// Reports multiple active placers, and nodes that do not report to the placer.
-pub(super) fn placer(facts: &CellFacts, found: &mut Vec<Finding>) {
+pub(super) fn placer(facts: &CellFacts, found: &mut Vec<Problem>) {
     let placers = facts.names(facts.examined.values().filter(|n| n.is_placer).map(|n| n.node));
     if placers.len() > 1 {
         let text = format!("{} act as the placer at the same time", list(&placers));
         let means = "nodes obey only the newest; an old one steps down within a second";
         let hint = "check again in a moment; if it persists, check their logs";
-        found.push(finding("placers", placers, text, means, hint));
+        found.push(broken(ProblemKind::Placers, placers, text, means, hint));
     }
     for placer in facts.examined.values().filter(|node| node.is_placer) {
         let silent = placer.not_reporting.iter().filter(|node| !facts.unresponsive.contains_key(node));
@@ -82,13 +90,13 @@ pub(super) fn placer(facts: &CellFacts, found: &mut Vec<Finding>) {
             } else {
                 "if the agent has just started, check again in a moment; otherwise check its log and whether the placer can reach it, then restart it"
             };
-            found.push(finding("not_reporting", vec![name.clone()], text, means, hint));
+            found.push(broken(ProblemKind::NotReporting, vec![name.clone()], text, means, hint));
         }
     }
 }
 
 /// Reports voters that no other node could replace.
-pub(super) fn votes_at_risk(facts: &CellFacts, found: &mut Vec<Finding>) {
+pub(super) fn votes_at_risk(facts: &CellFacts, found: &mut Vec<Problem>) {
     let voters = facts.all_voters();
     let here: BTreeSet<NodeId> = facts.examined_full_nodes();
     for node in facts.drained.intersection(&here) {
@@ -97,20 +105,21 @@ pub(super) fn votes_at_risk(facts: &CellFacts, found: &mut Vec<Finding>) {
         let text = format!("{name} is drained but still votes: no other node can take its vote");
         let means = format!("while it is off, {means}");
         let hint = "add a node before it is switched off; to remove it for good, run covey node leave on it";
-        found.push(note("drained_voter", vec![name], text, &means, hint));
+        found.push(note(ProblemKind::DrainedVoter, vec![name], text, &means, hint));
     }
     let full_nodes = facts.roster.keys().filter(|node| !facts.workers.contains(node)).count();
     if full_nodes == 2 && voters.len() == 1 && voters.is_subset(&here) {
         let names = facts.names(voters);
         let text = format!("of two nodes, only {} votes", list(&names));
         let means = "if it fails, the cell accepts no changes until it is back, or until covey cell recover";
-        let finding = finding("one_voter", names, text, means, "add a third node: then any one can fail");
-        found.push(Finding { severity: Severity::Hint, ..finding });
+        let finding =
+            note(ProblemKind::OneVoter, names, text, means, "add a third node: then any one can fail");
+        found.push(Problem { severity: Severity::Hint, ..finding });
     }
 }
 
 /// Reports voters whose older version blocks new kinds of ledger entries.
-pub(super) fn ledger_level(facts: &CellFacts, found: &mut Vec<Finding>) {
+pub(super) fn ledger_level(facts: &CellFacts, found: &mut Vec<Problem>) {
     let voters = facts.all_voters();
     let known = facts.examined.values().filter(|node| voters.contains(&node.node));
     let newest = known.clone().map(|node| node.ledger_level).max().unwrap_or(0);
@@ -122,5 +131,5 @@ pub(super) fn ledger_level(facts: &CellFacts, found: &mut Vec<Finding>) {
     let text = format!("the ledger has level {}, other voters know {newest}", facts.ledger_level);
     let means = "features of the newer version that change the ledger are refused until then";
     let hint = format!("install the newer version on {}", list(&names));
-    found.push(note("ledger_level", names, text, means, &hint));
+    found.push(note(ProblemKind::LedgerLevel, names, text, means, &hint));
 }

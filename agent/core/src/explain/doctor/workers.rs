@@ -2,34 +2,30 @@
 
 use ledger::{JobRecord, Ledger};
 
-use super::{Finding, Severity, finding, list};
+use super::{Problem, ProblemKind, Severity, broken, list};
 
 /// The hint shown on a worker when no full node is available.
 pub const WITHOUT_FULL_NODE: &str = "start a full node. If all are lost, a worker cannot recover the cell: it has neither the ledger nor the \
 authority. Start a new cell, run `covey cell snapshot restore FILE` there, and join this machine to it (docs/nodes.md)";
 
 /// Returns the finding that `covey cell doctor` shows on a worker. `hint` is used if no full node is alive.
-pub fn on_worker(name: &str, has_full_node: bool, hint: &str) -> Finding {
+pub fn on_worker(name: &str, has_full_node: bool, hint: &str) -> Problem {
     let nodes = vec![name.to_owned()];
     if has_full_node {
         let text = format!("{name} is a worker");
         let means = "only this node was examined";
-        let found = finding(
-            "worker",
-            nodes,
-            text,
-            means,
-            "for the whole cell, run `covey cell doctor` on a full node",
-        );
-        return Finding { severity: Severity::Hint, ..found };
+        let hint = "for the whole cell, run `covey cell doctor` on a full node";
+        let found = broken(ProblemKind::Worker, nodes, text, means, hint);
+        return Problem { severity: Severity::Hint, ..found };
     }
     let means = "its tasks keep running, but nothing can be changed, placed or recovered, and no secret can be fetched";
-    finding("no_full_node", nodes, format!("{name} is a worker, and no full node is alive"), means, hint)
+    let text = format!("{name} is a worker, and no full node is alive");
+    broken(ProblemKind::NoFullNode, nodes, text, means, hint)
 }
 
 /// Reports tasks on workers whose jobs have since come to require a full node. Such tasks stay until they are
 /// moved.
-pub fn misplaced(ledger: &Ledger) -> Vec<Finding> {
+pub fn misplaced(ledger: &Ledger) -> Vec<Problem> {
     let of_worker = |(node, entrusted): (_, &std::sync::Arc<ledger::Entrusted>)| {
         let jobs: std::collections::BTreeSet<_> = entrusted.tasks.values().map(|task| &task.job).collect();
         let is_barred = |it: &JobRecord| !it.is_ended() && it.job().is_ok_and(|job| !job.allows_workers());
@@ -39,7 +35,7 @@ pub fn misplaced(ledger: &Ledger) -> Vec<Finding> {
         let text = format!("the worker {name} still runs tasks that now need a full node: {}", list(&jobs));
         let means = "it has their secrets, and their volumes are not backed up";
         let hint = format!("covey node drain {name}, or covey node promote {name}");
-        Some(finding("on_worker", vec![name.clone()], text, means, &hint))
+        Some(broken(ProblemKind::OnWorker, vec![name.clone()], text, means, &hint))
     };
     ledger.entrusted.iter().filter_map(of_worker).collect()
 }

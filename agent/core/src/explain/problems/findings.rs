@@ -1,59 +1,115 @@
-//! The findings of `covey cell doctor`: those that nodes have reported about themselves, and those that compare their reports.
+//! The results of the checks in `doctor`: those that nodes have reported about themselves, and those that concern the
+//! whole cell.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::observe::problems::{ProblemKind, ProblemSeverity};
 use model::{
     ids::NodeId,
-    node::{NodeFinding, Severity},
+    problem::{Problem, ProblemKind, Severity},
 };
 use placement::view::{NodeStatus, View};
+use wire::diagnosis::NodeDiagnosis;
 
 use super::{Found, counted, subject};
-use crate::explain::{doctor, documents::Seen};
+use crate::{
+    explain::{
+        doctor::{self, CellFacts},
+        documents::Seen,
+    },
+    place::PlacerCore,
+};
 
-/// Groups the findings by kind. Notes of one kind can have different causes, so they are merged only if their
-/// texts match.
-pub(super) fn reported_findings(view: &View, seen: &Seen) -> Vec<Found> {
+/// Returns the problems that live nodes have reported. Those with the same kind and topic are merged.
+pub(super) fn reported_by_nodes(view: &View) -> Vec<Found> {
     let is_live = |id: &NodeId| view.nodes.get(id).map(|node| node.status == NodeStatus::Live);
-    let mut groups: BTreeMap<_, (&NodeFinding, BTreeSet<NodeId>)> = BTreeMap::new();
+    let mut groups: BTreeMap<_, (&Problem, BTreeSet<NodeId>)> = BTreeMap::new();
     for (id, node) in view.nodes.iter().filter(|(_, node)| node.status == NodeStatus::Live) {
-        for finding in node.info.iter().flat_map(|info| &info.findings) {
-            let about = match finding.peer {
-                None => *id,
+        for problem in node.info.iter().flat_map(|info| &info.findings) {
+            let about = match (problem.kind, problem.peer) {
+                (_, None) => *id,
                 // A relayed path works, and both of its ends report it. The list of nodes shows it instead.
-                Some(_) if finding.kind == doctor::RELAYED => continue,
-                Some(peer) if finding.kind == "clock" && is_live(&peer) == Some(false) => peer,
-                Some(peer) if finding.kind != "clock" && is_live(&peer) == Some(true) => *id,
-                Some(_) => continue,
+                (ProblemKind::Relayed, _) => continue,
+                // A node with a wrong clock cannot report, so the placer's node does that for it.
+                (ProblemKind::Clock, Some(peer)) if is_live(&peer) == Some(false) => peer,
+                (ProblemKind::Clock, _) => continue,
+                (_, Some(peer)) if is_live(&peer) == Some(true) => *id,
+                _ => continue,
             };
-            let text = finding.text.split_once(&node.name).unwrap_or((&finding.text, ""));
-            let key = (&finding.kind, (finding.severity == Severity::Note).then_some(text));
-            groups.entry(key).or_insert((finding, BTreeSet::new())).1.insert(about);
+            let key = (problem.kind, problem.severity, &problem.owner, &problem.topic);
+            groups.entry(key).or_insert((problem, BTreeSet::new())).1.insert(about);
         }
     }
-    let own = groups.into_values().map(|(finding, nodes)| {
-        let mut found = match &finding.tenant {
-            Some(owner) => tenant_limit(owner, finding),
-            None => new(finding.severity, subject(view, &nodes), &finding.text, &finding.hint),
+    let merge = |(problem, nodes): (&Problem, BTreeSet<NodeId>)| {
+        let mut found = match &problem.owner {
+            Some(owner) => tenant_limit(owner, problem),
+            // A worker must not be able to raise the alert of any kind that it chooses.
+            None => {
+                Found::about(subject(view, &nodes), Problem { kind: ProblemKind::Finding, ..problem.clone() })
+            }
         };
         if nodes.len() > 1 {
             found.problem.cause += &format!("; likewise {}", counted(nodes.len() - 1, "more node"));
         }
-        Found { nodes, since_ms: Some(finding.since_ms), ..found }
-    });
-    let compared = if seen.stale { Vec::new() } else { doctor::notes_of_cell(view, seen) };
-    own.chain(compared.iter().map(|note| new(note.severity, "cell".into(), &note.text, &note.hint))).collect()
+        Found { nodes, ..found }
+    };
+    groups.into_values().map(merge).collect()
 }
 
-fn tenant_limit(owner: &str, finding: &NodeFinding) -> Found {
-    let cause = finding.text.clone();
-    let mut found = Found::new(ProblemSeverity::Waiting, ProblemKind::TenantLimit, owner.to_owned(), cause);
-    found.problem.owner = Some(owner.to_owned());
-    let command = if is_limit_command(&finding.hint) { finding.hint.as_str() } else { "covey cell doctor" };
+/// Returns the problems of the cell as a whole. It needs a placer.
+pub(super) fn of_cell(core: &PlacerCore, view: &View, seen: &Seen) -> Vec<Found> {
+    let facts = facts(view, seen);
+    let mut problems = doctor::without_probes(&facts);
+    // The placer holds a lease, so it has a majority even if the voters have not all reported yet.
+    problems.retain(|problem| !matches!(problem.kind, ProblemKind::NoMajority | ProblemKind::NoPlacer));
+    if !facts.promised.is_empty() && view.all_reported() {
+        problems.extend(doctor::unmet_promise(&facts.promised, &view.capacity()));
+    }
+    problems.extend(core.brake().filter(|brake| brake.waiting_tasks > 0).map(doctor::brake));
+    problems.extend(doctor::failing_domains(&seen.ledger, seen.now.wall_ms));
+    let with_subject = |problem: Problem| {
+        let subject = match problem.kind {
+            ProblemKind::Promised => "quotas",
+            ProblemKind::Brake => "brake",
+            ProblemKind::Receiver => "receivers",
+            ProblemKind::Domain | ProblemKind::Certificate | ProblemKind::Proxy => "domains",
+            _ => "cell",
+        };
+        Found::about(subject.into(), problem)
+    };
+    problems.into_iter().map(with_subject).collect()
+}
+
+/// Returns what the placer knows without asking the nodes.
+fn facts(view: &View, seen: &Seen) -> CellFacts {
+    let live = view.nodes.iter().filter(|(_, node)| node.status == NodeStatus::Live);
+    let examined = live.filter_map(|(id, node)| {
+        let info = node.info.as_ref()?;
+        let diagnosis = NodeDiagnosis {
+            node: *id,
+            name: info.name.clone(),
+            version: info.version.clone(),
+            ledger_level: info.ledger_level,
+            voter: seen.voters.contains(id),
+            is_placer: seen.placer == Some(*id),
+            ..NodeDiagnosis::default()
+        };
+        Some((*id, diagnosis))
+    });
+    CellFacts {
+        now_ms: seen.now.wall_ms,
+        voters: seen.voters.clone(),
+        examined: examined.collect(),
+        ..CellFacts::of_ledger(&seen.ledger)
+    }
+}
+
+/// A node reports a tenant's limit as a note, because the node itself is healthy. The tenant has to wait, though.
+fn tenant_limit(owner: &str, reported: &Problem) -> Found {
+    let command = if is_limit_command(&reported.hint) { reported.hint.as_str() } else { "covey cell doctor" };
     let raises = command.starts_with("covey user quota");
-    found.fix(command, if raises { "lets an admin raise the limit" } else { "shows more" });
-    found
+    let problem = Problem { severity: Severity::Waiting, kind: ProblemKind::TenantLimit, ..reported.clone() };
+    let text = if raises { "lets an admin raise the limit" } else { "shows more" };
+    Found::about(owner.to_owned(), problem.with_fix(command, text))
 }
 
 /// A hint may come from a worker, and an admin will paste it into a shell or run it from the web page.
@@ -61,17 +117,6 @@ fn is_limit_command(hint: &str) -> bool {
     let is_known =
         hint.starts_with("covey user quota bounds ") || hint.starts_with("covey report events --about ");
     is_known && hint.chars().all(|c| c.is_ascii_alphanumeric() || " ._-".contains(c))
-}
-
-fn new(severity: Severity, subject: String, text: &str, hint: &str) -> Found {
-    let severity = match severity {
-        Severity::Problem => ProblemSeverity::Broken,
-        Severity::Note => ProblemSeverity::Note,
-        Severity::Hint => ProblemSeverity::Hint,
-    };
-    let mut found = Found::new(severity, ProblemKind::Finding, subject, text.to_owned());
-    found.fix("covey cell doctor", hint);
-    found
 }
 
 #[cfg(test)]

@@ -3,18 +3,16 @@
 mod mirrors;
 mod update;
 
-use api::observe::{
-    problems::{
-        ProblemKind,
-        ProblemSeverity::{Broken, Waiting},
-    },
-    summary::Condition,
-};
+use api::observe::summary::Condition;
 use model::{
     ids::JobKey,
     job::Band,
     node::DETECTED_LABELS,
     obstacle::{Infeasible, Obstacle, resource_name},
+    problem::{
+        ProblemKind,
+        Severity::{Broken, Waiting},
+    },
     resources::{CPU, DISK, MEMORY},
     task::{Cause, why_not_ready},
     time::Now,
@@ -67,7 +65,7 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
     if let Err(why) = &census.wanted.job {
         let mut found = job.problem(ProblemKind::Pending, format!("its job file cannot be read: {why}"));
         found.fix(format!("covey job history {}", job.key), "lists the versions that it can roll back to");
-        return vec![Found { severity: Broken, ..found }];
+        return vec![found.broken()];
     }
     let update = job.update().or_else(|| job.not_replaced());
     let update = job.lacks_published_port().or(update);
@@ -153,7 +151,7 @@ impl<'a> Job<'a> {
         let mut found = Found::new(Waiting, kind, self.key.name.clone(), cause);
         found.problem.job = Some(self.key.name.clone());
         found.problem.owner = Some(self.key.owner.clone());
-        found.band = Some(wanted.job.as_ref().map_or(Band::Batch, |job| job.band));
+        found.problem.band = Some(wanted.job.as_ref().map_or(Band::Batch, |job| job.band).into());
         found.jobs.insert(wanted.uid());
         found.jobs.extend(self.census.parent());
         found
@@ -180,12 +178,12 @@ impl<'a> Job<'a> {
         found.problem.index = Some(first.index);
         found.problem.tasks = count;
         found.nodes = tasks().filter_map(|task| Some(task.copy?.id)).collect();
-        found.since_ms = self.census.last_report(first).map(|(_, report)| report.since_ms);
+        found.problem.since_ms = self.census.last_report(first).map(|(_, report)| report.since_ms);
         let serves = |task: &Counted<'_>| {
             may_work(task) && !is_retrying(task) && self.starting_ms(task) <= self.max_start_ms(task)
         };
-        if found.band.is_some_and(Band::is_prod) && !self.census.tasks.iter().any(serves) {
-            found.severity = Broken;
+        if found.band().is_some_and(Band::is_prod) && !self.census.tasks.iter().any(serves) {
+            found.problem.severity = Broken;
         }
         Some((found, first))
     }
@@ -193,7 +191,7 @@ impl<'a> Job<'a> {
     fn blocked(&self) -> Option<Found> {
         let mut found = self.problem(ProblemKind::Pending, self.census.blocked()?);
         found.fix(format!("covey job show {}", self.key), "shows the job, and why it has no tasks");
-        Some(Found { severity: Broken, ..found })
+        Some(found.broken())
     }
 
     fn schedule_blocked(&self) -> Option<Found> {
@@ -205,10 +203,10 @@ impl<'a> Job<'a> {
             super::counted(missed, "run")
         );
         let mut found = self.problem(ProblemKind::ScheduleBlocked, cause);
-        found.since_ms = Some(since_ms);
+        found.problem.since_ms = Some(since_ms);
         // A single late run is usual for a job whose duration varies.
         if missed > 1 {
-            found.severity = Broken;
+            found.problem.severity = Broken;
         }
         found.fix(format!("covey logs {}", run.key), "shows what the run is doing");
         found.fix(format!("covey stop {}", run.key), "ends the run, so that the schedule continues");
@@ -231,11 +229,9 @@ impl<'a> Job<'a> {
             _ => format!(", such as {}/{}: {volume}", self.key.name, task.index),
         };
         // The task's last report is from before its node was lost.
-        found.since_ms = None;
-        for way in volume.ways_out() {
-            found.fix(way.command, way.text);
-        }
-        Some(Found { severity: Broken, ..found })
+        found.problem.since_ms = None;
+        found.problem.fixes = volume.ways_out();
+        Some(found.broken())
     }
 
     fn failing(&self) -> Option<Found> {
@@ -248,10 +244,10 @@ impl<'a> Job<'a> {
         // The state of a task that has never run has not changed since its first failure.
         let restarts = task.copy.map_or(0, |copy| copy.report.restarts);
         let pauses = total_backoff_ms(failure.count.saturating_sub(1).min(restarts));
-        found.since_ms =
-            found.since_ms.map(|last| last.saturating_sub(pauses).max(self.census.wanted.record.created_ms));
+        let first_ms = found.problem.since_ms.map(|last| last.saturating_sub(pauses));
+        found.problem.since_ms = first_ms.map(|ms| ms.max(self.census.wanted.record.created_ms));
         self.explain_failure(&mut found, task);
-        Some(Found { severity: Broken, ..found })
+        Some(found.broken())
     }
 
     fn failed(&self) -> Option<Found> {
@@ -259,7 +255,8 @@ impl<'a> Job<'a> {
         let (mut found, task) = self.select(ProblemKind::Failed, ["has failed", "have failed"], |task| {
             task.condition == Condition::Failed
         })?;
-        let age_ms = self.now.wall_ms.saturating_sub(found.since_ms.unwrap_or(0).max(record.changed_ms));
+        let age_ms =
+            self.now.wall_ms.saturating_sub(found.problem.since_ms.unwrap_or(0).max(record.changed_ms));
         if record.is_finished() && (age_ms > MAX_FAILED_AGE_MS || self.census.is_superseded()) {
             return None;
         }
@@ -267,7 +264,8 @@ impl<'a> Job<'a> {
             found.problem.cause += &format!(": {why}");
             found.fix(format!("covey report events {}", self.key), "shows how far its tasks got");
             found.fix(format!("covey restart {}", self.key), "starts the failed tasks again");
-            return Some(Found { severity: Broken, since_ms: Some(record.changed_ms), ..found });
+            found.problem.since_ms = Some(record.changed_ms);
+            return Some(found.broken());
         }
         let row = self.census.row(task, task.index);
         let why = row.reason.or(row.exit.map(|exit| exit.to_string()));
@@ -278,7 +276,7 @@ impl<'a> Job<'a> {
         if record.finished.contains_key(&task.index) {
             found.fix(format!("covey restart {}/{}", self.key, task.index), "starts the task again");
         }
-        Some(Found { severity: Broken, ..found })
+        Some(found.broken())
     }
 
     fn restarting(&self) -> Option<Found> {
@@ -356,7 +354,7 @@ impl<'a> Job<'a> {
             })?;
         let copy = task.copy?;
         found.problem.cause.extend(copy.report.reason.as_ref().map(|why| format!(": {why}")));
-        found.since_ms =
+        found.problem.since_ms =
             copy.node.unready.get(&copy.report.key).map(|(_, mono_ms)| self.now.wall_at(*mono_ms));
         if copy.node.has_failed_disk() {
             found.fix(format!("covey why {}", self.key), "shows how to get the task running again");
@@ -417,10 +415,10 @@ impl<'a> Job<'a> {
         if others > 0 {
             found.problem.cause += &format!(" (and {})", super::counted(others, "more obstacle"));
         }
-        found.since_ms = found.since_ms.max(Some(self.census.wanted.record.changed_ms));
+        found.problem.since_ms = found.problem.since_ms.max(Some(self.census.wanted.record.changed_ms));
         match &main.reason {
-            Infeasible::After { .. } | Infeasible::ReservedForOther => found.severity = Waiting,
-            _ if all.iter().all(|obstacle| obstacle.reason.is_permanent()) => found.severity = Broken,
+            Infeasible::After { .. } | Infeasible::ReservedForOther => found.problem.severity = Waiting,
+            _ if all.iter().all(|obstacle| obstacle.reason.is_permanent()) => found.problem.severity = Broken,
             Infeasible::InsufficientResource { resource, .. } if !main.reason.is_permanent() => {
                 found.shortage = Some(resource.clone());
             }

@@ -1,16 +1,16 @@
-//! Node-level problems: a lost quorum, unresponsive nodes, blocked drains, the brake, and quotas that exceed
-//! the capacity.
+//! Node-level problems: a lost quorum, unresponsive nodes, blocked drains and the freeze.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::observe::{
-    problems::{
+use api::observe::summary::Condition;
+use model::{
+    ids::NodeId,
+    obstacle::Infeasible,
+    problem::{
         ProblemKind,
-        ProblemSeverity::{Broken, Waiting},
+        Severity::{Broken, Waiting},
     },
-    summary::Condition,
 };
-use model::{ids::NodeId, obstacle::Infeasible};
 use placement::view::{NodeStatus, NodeView, View};
 
 use super::{Found, MAX_SEPARATE, counted, findings, jobs::main_obstacle, names, subject};
@@ -41,7 +41,7 @@ pub(super) fn node_problems(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>])
         tasks.filter(|(_, task)| matches!(task.condition, Condition::Lost | Condition::Unknown)).collect();
     missing.sort_by_key(|(job, _)| std::cmp::Reverse(job.wanted.job.as_ref().map_or(0, |job| job.priority)));
     let cell = Cell { core, view, seen, missing };
-    let mut found = findings::reported_findings(view, seen);
+    let mut found = findings::reported_by_nodes(view);
     if seen.stale {
         found.push(cell.no_placer());
         return found;
@@ -50,26 +50,11 @@ pub(super) fn node_problems(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>])
     let suspect = cell.select(|id, node| {
         !gone.contains(id) && (node.status != NodeStatus::Live || !seen.alive.contains(id))
     });
+    found.extend(findings::of_cell(core, view, seen));
     found.extend(cell.groups(gone).into_iter().map(|(subject, nodes)| cell.gone(subject, nodes)));
     found.extend(cell.groups(suspect).into_iter().map(|(subject, nodes)| cell.suspect(subject, nodes)));
     found.extend(cell.drains());
-    found.extend(cell.promised());
-    found.extend(cell.brake());
     found.extend(cell.freeze());
-    for receiver in doctor::failing_receivers(&seen.ledger, seen.now.wall_ms) {
-        let shows = "shows the receivers and their queued alerts";
-        found.push(finding("receivers", receiver.text, "covey cell alert ls", shows));
-    }
-    for domain in doctor::failing_domains(&seen.ledger, seen.now.wall_ms) {
-        found.push(finding("domains", domain.text, "covey cell doctor", &domain.hint));
-    }
-    found
-}
-
-/// A problem of the cell, with its first fix.
-fn finding(subject: &str, cause: String, command: &str, effect: &str) -> Found {
-    let mut found = Found::new(Waiting, ProblemKind::Finding, subject.into(), cause);
-    found.fix(command, effect);
     found
 }
 
@@ -130,7 +115,7 @@ impl Cell<'_> {
             }
         }
         let heard_ms = nodes.iter().filter_map(|id| self.core.last_heard_ms(*id)).min();
-        found.since_ms = heard_ms.map(|ms| self.seen.now.wall_at(ms));
+        found.problem.since_ms = heard_ms.map(|ms| self.seen.now.wall_at(ms));
         found.nodes = nodes;
         first
     }
@@ -138,23 +123,15 @@ impl Cell<'_> {
     /// Reports the missing placer, and includes all unresponsive nodes in that one problem.
     fn no_placer(&self) -> Found {
         let silent = self.select(|_, node| node.status != NodeStatus::Live);
-        let all = self.seen.voters.len();
-        let answer = self.seen.voters.difference(&silent).count();
-        let (kind, subject, mut cause) = match answer {
-            0 => (ProblemKind::NoMajority, "voters", "no voter answers".to_owned()),
-            1 if all > 1 => (ProblemKind::NoMajority, "voters", format!("only 1 of {all} voters answers")),
-            _ if answer * 2 <= all => {
-                (ProblemKind::NoMajority, "voters", format!("only {answer} of {all} voters answer"))
-            }
-            _ => (ProblemKind::NoPlacer, "placer", "no placer answers".to_owned()),
-        };
-        if !silent.is_empty() {
-            cause += &format!(" (no response from {})", self.list(&silent));
-        }
-        cause += "; running tasks continue, but the cell accepts no changes and places no tasks";
-        let mut found = Found::new(Broken, kind, subject.into(), cause);
+        let answering = self.seen.voters.difference(&silent).count();
+        let silent_names = names(self.view, &silent).into_iter().map(String::from).collect();
+        let mut problem = doctor::without_placer(answering, self.seen.voters.len(), silent_names);
+        problem.cause += &format!("; {}", problem.effect);
+        let lacks_majority = problem.kind == ProblemKind::NoMajority;
+        let subject = if lacks_majority { "voters" } else { "placer" };
+        let mut found = Found::about(subject.into(), problem);
         found.fix("covey cell doctor", "shows which voters to bring back, and why they do not answer");
-        if kind == ProblemKind::NoMajority {
+        if lacks_majority {
             found.fix("covey cell recover", "on a remaining voter, and only if the others never come back");
         }
         // Only a placer can tell a task that waits from one that runs on a silent node.
@@ -190,7 +167,7 @@ impl Cell<'_> {
                 found.fix(format!("covey why {key}"), "shows what would make the most important task run");
             }
             None if is_planned => {
-                found.severity = Waiting;
+                found.problem.severity = Waiting;
                 found.problem.cause += " after a drain";
             }
             None => {}
@@ -264,14 +241,6 @@ impl Cell<'_> {
         Some(found)
     }
 
-    fn brake(&self) -> Option<Found> {
-        let brake = self.core.brake().filter(|brake| brake.waiting_tasks > 0)?;
-        let mut found = Found::new(Waiting, ProblemKind::Finding, "brake".into(), doctor::brake_text(brake));
-        found.problem.tasks = brake.waiting_tasks as u32;
-        found.fix("covey cell set brake-rate=1000", "only if the nodes are really down, not just cut off");
-        Some(found)
-    }
-
     fn freeze(&self) -> Option<Found> {
         let waiting = self.core.waiting_for_thaw().filter(|waiting| !waiting.jobs.is_empty())?;
         let (intent, _) = self.core.view()?;
@@ -283,21 +252,15 @@ impl Cell<'_> {
         let more = waiting.jobs.len() - jobs.len();
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         let cause = format!("waiting for its end: {}, of {}{more}", counts.join(", "), jobs.join(", "));
-        let mut found = finding("freeze", cause, "covey cell thaw", "ends the freeze");
+        let mut found = Found::new(Waiting, ProblemKind::Freeze, "freeze".into(), cause);
+        found.fix("covey cell thaw", "ends the freeze");
         found.problem.tasks = waiting.tasks as u32;
         found.jobs = waiting.jobs;
-        found.since_ms = intent.freeze.as_ref().map(|freeze| freeze.since_ms);
+        found.problem.since_ms = intent.freeze.as_ref().map(|freeze| freeze.since_ms);
         found.fix(
             format!("covey why {}", jobs.first()?),
             "shows what is waiting, and how to resume only that",
         );
         Some(found)
-    }
-
-    fn promised(&self) -> Option<Found> {
-        let promised =
-            Some(self.seen.ledger.promised()).filter(|sum| !sum.is_empty() && self.view.all_reported())?;
-        let cause = doctor::unmet_promise(&promised, &self.view.capacity())?.text;
-        Some(finding("quotas", cause, "covey user quota ls", "shows the quotas; lower them, or add nodes"))
     }
 }

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::observe::problems::{Problem, ProblemKind, ProblemSeverity};
 use ledger::{ActiveRule, AlertKey, Ledger, ROOT, Subject};
 use model::{
     ids::{JobKey, NodeId},
     job::monitoring::{AlertSeverity, Condition},
+    problem::{Problem, ProblemKind, Severity},
 };
 use placement::view::{NodeStatus, View};
 use wire::observe::monitoring::RuleFigures;
@@ -86,7 +86,7 @@ pub fn observe(
             continue;
         };
         for one in kinds.iter().filter_map(|kind| by_kind.get(kind)).flatten() {
-            let is_broken = one.problem.severity.is(ProblemSeverity::Broken);
+            let is_broken = one.problem.severity == Severity::Broken;
             let severity = if is_broken { AlertSeverity::Critical } else { AlertSeverity::Warning };
             let says =
                 |subject| observation(rule, subject, Sign::Problem, severity, one.problem.cause.clone());
@@ -110,8 +110,7 @@ pub(super) fn observation(
 /// Splits a problem into alert subjects. `covey why` groups jobs and nodes by cause, but those groups change,
 /// and alerts need stable ids.
 fn subjects(rule: &ActiveRule, one: &Affected) -> Vec<Subject> {
-    let is_of_placer =
-        [ProblemKind::NoMajority, ProblemKind::NoPlacer].iter().any(|kind| one.problem.kind.is(*kind));
+    let is_of_placer = matches!(one.problem.kind, ProblemKind::NoMajority | ProblemKind::NoPlacer);
     match rule.job() {
         Some(job) => one.jobs.contains(&job).then_some(Subject::Job(job)).into_iter().collect(),
         None if one.is_of_jobs => {

@@ -1,10 +1,10 @@
 #![allow(clippy::unwrap_used)]
 
-use api::observe::problems::{Problem, ProblemKind};
 use ledger::{Command, Entry, Ledger, Sealed};
 use model::{
     ids::{CellId, JobKey},
-    job::monitoring::{PROBLEM_KINDS, ReceiverKind},
+    job::monitoring::ReceiverKind,
+    problem::{Problem, ProblemKind},
 };
 
 use super::{
@@ -163,7 +163,7 @@ fn the_many_problems_of_one_owner_do_not_silence_another() {
 #[test]
 fn problems_that_covey_why_joins_have_an_alert_for_each_job_and_node() {
     let problem = |kind: ProblemKind, jobs: &[JobKey], nodes: &[&str]| Affected {
-        problem: Problem { kind: kind.into(), ..Problem::default() },
+        problem: Problem { kind, ..Problem::default() },
         jobs: jobs.iter().cloned().collect(),
         nodes: nodes.iter().map(ToString::to_string).collect(),
         is_of_jobs: nodes.is_empty(),
@@ -191,9 +191,12 @@ fn problems_that_covey_why_joins_have_an_alert_for_each_job_and_node() {
 
 #[test]
 fn rules_may_name_exactly_the_kinds_of_problems() {
-    // serde's error for an unknown variant lists all variants.
-    let error = serde_json::from_str::<ProblemKind>("\"?\"").unwrap_err().to_string();
-    assert_eq!(error.split('`').skip(3).step_by(2).collect::<Vec<_>>(), PROBLEM_KINDS);
+    for name in ProblemKind::category_names() {
+        let kind: ProblemKind = serde_json::from_value(name.into()).unwrap();
+        assert_eq!(kind.category().to_string(), name);
+    }
+    assert!(!ProblemKind::category_names().contains(&"disk"));
+    assert_eq!(ProblemKind::Disk.category(), ProblemKind::Finding);
 }
 
 #[test]

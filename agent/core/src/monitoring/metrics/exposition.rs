@@ -3,10 +3,11 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use api::observe::{problems::Problem, summary::CellSummary};
+use api::observe::summary::CellSummary;
 use ledger::Ledger;
 use model::{
     job::Band,
+    problem::Problem,
     resources::{CPU, DISK, MEMORY, Resources},
     task::{Report, ResourcePressure, State},
 };

@@ -99,9 +99,9 @@ fn a_server_that_refuses_for_a_day_is_asked_eleven_times_and_the_old_certificate
     assert_eq!(configuration(&domains), before);
 
     let found = diagnose(&CellFacts { domains: domains.clone(), now_ms: due + DAY, ..CellFacts::default() });
-    let found = found.iter().find(|it| it.kind == "certificate").unwrap();
-    assert_eq!(found.text, "a.org of ann/api gets no certificate; order 11 has failed: busy");
-    assert_eq!(found.means, "its old certificate stays, and is valid for 29 days");
+    let found = found.iter().find(|it| it.kind == model::problem::ProblemKind::Certificate).unwrap();
+    assert_eq!(found.cause, "a.org of ann/api gets no certificate; order 11 has failed: busy");
+    assert_eq!(found.effect, "its old certificate stays, and is valid for 29 days");
     assert!(found.severity.is_problem() && found.hint.contains("due in 2 h"), "{found:?}");
     assert_eq!(run(&mut domains, due + DAY, DAY, true), [150]);
 }
@@ -273,7 +273,7 @@ fn the_protected_path_of_a_stopped_job_stays_closed_and_the_doctor_says_so() {
     run(&mut domains, START, MINUTE, true);
     assert!(configuration(&domains).to_string().contains("the job that serves this path is stopped"));
     let found = diagnose(&CellFacts { domains, now_ms: START, ..CellFacts::default() });
-    assert!(found.iter().any(|it| it.text.contains("a.org/admin is closed")), "{found:?}");
+    assert!(found.iter().any(|it| it.cause.contains("a.org/admin is closed")), "{found:?}");
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn the_proxy_keeps_what_an_admin_has_set() {
     domains.settings.proxy_image = Some("mine:1".into());
     let Some(Change::Submit(document)) = proxy::change(&domains) else { panic!() };
     let found = diagnose(&CellFacts { domains: domains.clone(), ..CellFacts::default() });
-    assert!(found.iter().any(|it| it.text.ends_with("does not have the image mine:1 yet")), "{found:?}");
+    assert!(found.iter().any(|it| it.cause.ends_with("does not have the image mine:1 yet")), "{found:?}");
     let task = Job::from_submission(&document).unwrap().task;
     assert_eq!((task.image.as_str(), task.request.get(model::resources::CPU)), ("mine:1", 2000));
     assert_eq!(change(&mut domains, |it| it.stopped = true), None);

@@ -13,10 +13,11 @@ use agent_core::{
     },
     place::{PlacerAction, PlacerCore, PlacerEvent},
 };
-use api::observe::{problems::Problem, summary::JobOverview};
+use api::observe::summary::JobOverview;
 use ledger::{Answer, Command, Entry, Expect, Ledger};
 use model::{
     ids::{CellId, JobKey, NodeId, TaskKey},
+    problem::Problem,
     time::Now,
 };
 use serde_json::{Value, json};

@@ -103,7 +103,7 @@ impl Copies {
 fn a_mirror_with_one_copy_or_little_space_is_a_problem_even_while_its_task_runs() {
     let mut cell = single_node();
     cell.change("db", 0, |node, _| node.info.mirrors[0].used_percent = Some(79));
-    assert!(cell.only_problem().contains("the volumes of db/0 are degraded: there is no second copy"));
+    assert!(cell.only_problem().contains("the volumes of ann/db/0 are degraded: there is no second copy"));
     assert!(matches!(mirrors::issues(&cell.core)[..], [MirrorIssue::Unhealthy(_)]));
     cell.change("db", 0, |node, _| node.info.mirrors[0].used_percent = Some(80));
     assert!(cell.problems()[1].contains("use 80 % of 64MiB"));

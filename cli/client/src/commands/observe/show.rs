@@ -6,13 +6,11 @@ use std::{collections::BTreeSet, time::SystemTime};
 
 use api::{
     EventsCall, calls,
-    documents::{
-        doctor::{Doctor, Severity},
-        job::JobSummary,
-    },
+    documents::{doctor::Doctor, job::JobSummary},
     observe::{series::UsageSinceCall, sql::SqlCall},
     selector::Selector,
 };
+use model::problem::SeverityWord;
 use query::examples::EXAMPLES;
 use serde_json::json;
 
@@ -77,7 +75,7 @@ pub(crate) async fn doctor(session: &Session) -> Result<(), Failure> {
     let document = session.ask(calls::Diagnose {}).await?;
     session.out.print(&document, output::doctor)?;
     let findings = document::read::<Doctor>(&document)?.list.items;
-    let wrong = findings.iter().filter(|finding| finding.severity.is(Severity::Wrong)).count();
+    let wrong = findings.iter().filter(|finding| finding.severity.is(SeverityWord::Wrong)).count();
     if wrong == 0 { Ok(()) } else { Err(Failure::ProblemsFound { wrong }) }
 }
 

@@ -1,7 +1,11 @@
 //! The findings of `covey cell doctor`, with its nodes and the connections between them.
 
-use api::documents::doctor::{Doctor, ExaminedNode, Finding, Severity};
+use std::time::SystemTime;
 
+use api::documents::doctor::{Doctor, ExaminedNode};
+use model::problem::Problem;
+
+use super::problems::problem_list;
 use crate::output::{
     nodes::role,
     optional,
@@ -19,26 +23,13 @@ pub(crate) fn doctor(document: &Doctor) -> String {
     let mut lines = if document.nodes.is_empty() { String::new() } else { nodes(&document.nodes) + "\n" };
     lines.push_str(&connections(document));
     lines.extend(document.tolerance.as_ref().map(tolerance));
-    let (hints, others): (Vec<&Finding>, Vec<&Finding>) =
-        document.list.items.iter().partition(|finding| finding.severity.is(Severity::Hint));
-    let is_wrong = |finding: &Finding| finding.severity.is(Severity::Wrong);
-    for finding in &others {
-        let mark = if is_wrong(finding) { "wrong" } else { "note" };
-        let what = text(&finding.text);
-        let means = text(&finding.means);
-        let to_do = text(&finding.hint);
-        lines.push_str(&format!("{mark}: {what}\n  effect: {means}\n  fix: {to_do}\n"));
+    let problems: Vec<Problem> = document.list.items.iter().cloned().map(Problem::from).collect();
+    if !problems.iter().any(|problem| problem.severity.is_problem()) {
+        lines.push_str("no problems found\n");
     }
-    if !others.iter().any(|finding| is_wrong(finding)) {
-        lines.push_str(if others.is_empty() { "no problems found\n" } else { "no other problems found\n" });
-    }
-    for hint in hints {
-        let what = text(&hint.text);
-        let means = text(&hint.means);
-        let to_do = text(&hint.hint);
-        lines.push_str(&format!("hint: {what}: {means} ({to_do})\n"));
-    }
-    lines
+    let list = problem_list(&problems, SystemTime::now());
+    // The list begins with an empty line, and the tables end with one.
+    if lines.is_empty() || lines.ends_with("\n\n") { lines + list.trim_start() } else { lines + &list }
 }
 
 fn nodes(nodes: &[ExaminedNode]) -> String {

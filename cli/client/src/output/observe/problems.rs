@@ -1,11 +1,12 @@
-//! The list of all problems in the cell (`covey why` without an argument).
+//! Lists of problems, for `covey why` and `covey cell doctor`.
 
 use std::time::SystemTime;
 
 use api::{
     documents::Coverage,
-    observe::problems::{Problem, ProblemCounts, ProblemKind, ProblemSeverity, Problems},
+    observe::problems::{ProblemCounts, Problems},
 };
+use model::problem::{Problem, ProblemKind, Severity};
 
 use crate::output::{full_name, notes, printable, table::paragraph, text, units::age};
 
@@ -23,9 +24,8 @@ pub(crate) fn problems(all: &Problems, now: SystemTime) -> String {
         lines.push_str(&format!("\nand {more} more; `covey ps` lists all jobs\n"));
     }
     // Skip hints, which apply to most machines and would appear every time. `covey cell doctor` shows them.
-    lines.extend(
-        all.notes.iter().filter(|note| note.severity.is(ProblemSeverity::Note)).map(|one| problem(one, now)),
-    );
+    lines
+        .extend(all.notes.iter().filter(|note| note.severity == Severity::Note).map(|one| problem(one, now)));
     // The problems already name the nodes that did not respond.
     lines + &notes(&Coverage { missing: Vec::new(), ..all.coverage.clone() })
 }
@@ -36,15 +36,21 @@ pub(crate) fn problem_list(problems: &[Problem], now: SystemTime) -> String {
 }
 
 fn problem(problem: &Problem, now: SystemTime) -> String {
-    let subject = match problem.kind.is(ProblemKind::TenantLimit) {
+    let subject = match problem.kind == ProblemKind::TenantLimit {
         // The subject is the owner, and not one of their jobs.
         true => text(&problem.subject),
         false => full_name(problem.owner.as_deref().unwrap_or_default(), &problem.subject, None),
     };
     let since = problem.since.as_ref().map(|since| format!(" ({})", age(since, now))).unwrap_or_default();
-    let head = format!("{}: {subject}{since}: {}", text(&problem.severity), text(&problem.cause));
+    let about = if problem.subject.is_empty() { String::new() } else { format!("{subject}{since}: ") };
+    let head = format!("{}: {about}{}", problem.severity, text(&problem.cause));
     let mut lines = format!("\n{}", paragraph(&head));
     lines.extend(problem.last_line.as_ref().map(|line| format!("  last output: {}\n", printable(line))));
+    for (label, sentence) in [("effect", &problem.effect), ("fix", &problem.hint)] {
+        if !sentence.is_empty() {
+            lines.push_str(&format!("  {label}: {}\n", text(sentence)));
+        }
+    }
     lines
         .extend(problem.fixes.iter().map(|fix| format!("  {}  # {}\n", text(&fix.command), text(&fix.text))));
     lines

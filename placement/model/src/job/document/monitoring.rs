@@ -14,10 +14,11 @@ use crate::job::{
     field::{DocumentError, Field, Table},
     keys::{ALERT_FILE, METRICS, RECEIVER, RULE},
     monitoring::{
-        AlertFile, AlertSeverity, Condition, Endpoint, MAX_JOB_RULES, Metrics, NewReceiver, PROBLEM_KINDS,
-        ReceiverKind, Rule,
+        AlertFile, AlertSeverity, Condition, Endpoint, MAX_JOB_RULES, Metrics, NewReceiver, ReceiverKind,
+        Rule,
     },
 };
+use crate::problem_kind::ProblemKind;
 
 /// The hint for a key that reads a metric from a task without `metrics`.
 pub(super) const METRICS_HINT: &str =
@@ -189,16 +190,15 @@ fn rule(f: &Field<'_>, own: Option<&str>) -> Result<Rule, DocumentError> {
 }
 
 fn problems(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
+    let kinds = ProblemKind::category_names();
     let wanted = "a kind of problem such as \"failing\", or a list of them";
-    let texts = f.text_or_texts(wanted, PROBLEM_KINDS.len())?;
+    let texts = f.text_or_texts(wanted, kinds.len())?;
     if texts.is_empty() {
-        return Err(f.error("must name at least one kind of problem", meant("", &PROBLEM_KINDS)));
+        return Err(f.error("must name at least one kind of problem", meant("", &kinds)));
     }
-    let known = |(text, item): (&str, Field<'_>)| match PROBLEM_KINDS.contains(&text) {
+    let known = |(text, item): (&str, Field<'_>)| match kinds.contains(&text) {
         true => Ok(text.to_string()),
-        false => {
-            Err(item.error(format_args!("is not a kind of problem: `{text}`"), meant(text, &PROBLEM_KINDS)))
-        }
+        false => Err(item.error(format_args!("is not a kind of problem: `{text}`"), meant(text, &kinds))),
     };
     texts.into_iter().map(known).collect()
 }

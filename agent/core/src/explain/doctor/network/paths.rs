@@ -6,10 +6,8 @@ use ledger::Ledger;
 use model::ids::NodeId;
 use wire::diagnosis::RelayedPath;
 
-use crate::explain::doctor::{CellFacts, Finding, finding, list, note};
+use crate::explain::doctor::{CellFacts, Problem, ProblemKind, broken, list, note};
 
-/// The kind of the finding about a relayed path.
-pub(crate) const RELAYED: &str = "relayed";
 /// The maximum number of relayed pairs that get a finding of their own.
 const MAX_NAMED_PAIRS: usize = 8;
 const RELAY_EFFECT: &str = "their traffic stays encrypted, but takes longer and uses the relay's bandwidth";
@@ -20,7 +18,7 @@ pub(crate) fn is_closed(ledger: &Ledger, node: NodeId) -> bool {
 }
 
 /// Reports each pair of nodes that talks through a relay once.
-pub(crate) fn relayed_pairs(facts: &CellFacts) -> Vec<Finding> {
+pub(crate) fn relayed_pairs(facts: &CellFacts) -> Vec<Problem> {
     let mut pairs = BTreeMap::new();
     for from in facts.examined.values() {
         for path in from.relayed_paths() {
@@ -28,16 +26,17 @@ pub(crate) fn relayed_pairs(facts: &CellFacts) -> Vec<Finding> {
         }
     }
     let named = pairs.values().take(MAX_NAMED_PAIRS);
-    let mut found: Vec<Finding> = named.map(|(from, path)| relayed(&facts.ledger, *from, path)).collect();
+    let mut found: Vec<Problem> = named.map(|(from, path)| relayed(&facts.ledger, *from, path)).collect();
     if pairs.len() > MAX_NAMED_PAIRS {
         let text = format!("at least {} pairs of nodes talk through a relay", pairs.len());
-        found.push(note(RELAYED, Vec::new(), text, RELAY_EFFECT, "forward UDP 7411 to more nodes"));
+        let hint = "forward UDP 7411 to more nodes";
+        found.push(note(ProblemKind::Relayed, Vec::new(), text, RELAY_EFFECT, hint));
     }
     found
 }
 
 /// Explains why a path is relayed, and what would make it direct.
-pub(crate) fn relayed(ledger: &Ledger, from: NodeId, path: &RelayedPath) -> Finding {
+pub(crate) fn relayed(ledger: &Ledger, from: NodeId, path: &RelayedPath) -> Problem {
     let mut ends = [from, path.node];
     ends.sort_by_key(|node| ledger.member_name(*node));
     let names = ends.map(|node| ledger.member_name(node)).to_vec();
@@ -57,11 +56,11 @@ pub(crate) fn relayed(ledger: &Ledger, from: NodeId, path: &RelayedPath) -> Find
     let round_trip = path.rtt_us.map(|us| format!(" ({} ms)", us.div_ceil(1000))).unwrap_or_default();
     let text =
         format!("{} talk through {}{round_trip}: {cause}", list(&names), ledger.member_name(path.relay));
-    note(RELAYED, names, text, RELAY_EFFECT, hint)
+    Problem { peer: Some(path.node), ..note(ProblemKind::Relayed, names, text, RELAY_EFFECT, hint) }
 }
 
 /// Reports closed nodes that have no relay, or only one.
-pub(crate) fn too_few_relays(facts: &CellFacts) -> Option<Finding> {
+pub(crate) fn too_few_relays(facts: &CellFacts) -> Option<Problem> {
     let (closed, mut open): (Vec<NodeId>, Vec<NodeId>) =
         facts.roster.keys().copied().partition(|node| is_closed(&facts.ledger, *node));
     if closed.len() < 2 {
@@ -76,14 +75,14 @@ pub(crate) fn too_few_relays(facts: &CellFacts) -> Option<Finding> {
             let text = format!("no open node is available to relay between {}", list(&names));
             let means = "nodes behind different routers or firewalls cannot find each other";
             let hint = "open UDP 7411 on a node that is not a worker, or bring back a node that has it open";
-            let report = if is_cut_off { finding } else { note };
-            Some(report("no_open_node", names, text, means, hint))
+            let report = if is_cut_off { broken } else { note };
+            Some(report(ProblemKind::NoOpenNode, names, text, means, hint))
         }
         [only] => {
             let relay = facts.name(only);
             let text = format!("if {relay} fails, {} may lose contact with each other", list(&names));
             let means = "nodes behind different routers or firewalls need an open node to find each other";
-            Some(note("one_relay", vec![relay], text, means, "open UDP 7411 on a second node"))
+            Some(note(ProblemKind::OneRelay, vec![relay], text, means, "open UDP 7411 on a second node"))
         }
         _ => None,
     }

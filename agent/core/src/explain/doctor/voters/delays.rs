@@ -2,14 +2,14 @@
 
 use wire::diagnosis::NodeDiagnosis;
 
-use crate::explain::doctor::{CellFacts, Finding, Severity, finding};
+use crate::explain::doctor::{CellFacts, Problem, ProblemKind, Severity, broken};
 
 const SLOW_FLUSH_MS: u64 = 250;
 const FAR_MAJORITY_MS: u64 = 100;
 
-pub(crate) fn findings(facts: &CellFacts) -> Vec<Finding> {
+pub(crate) fn findings(facts: &CellFacts) -> Vec<Problem> {
     let found = voters(facts).filter_map(slow_disk).chain(far_voters(facts));
-    found.map(|found| Finding { severity: Severity::Hint, ..found }).collect()
+    found.map(|found| Problem { severity: Severity::Hint, ..found }).collect()
 }
 
 /// Returns what may be holding up an election and how to fix it, if anything is known.
@@ -20,24 +20,24 @@ pub(super) fn election_hint(facts: &CellFacts) -> Option<String> {
             return Some(format!("allow UDP 7411 between the voters {} and {}", from.name, to.name));
         }
     }
-    let cause = findings(facts).into_iter().next()?;
-    Some(format!("elections take longer because {}; {}", cause.text, cause.hint))
+    let delay = findings(facts).into_iter().next()?;
+    Some(format!("elections take longer because {}; {}", delay.cause, delay.hint))
 }
 
 fn voters(facts: &CellFacts) -> impl Iterator<Item = &NodeDiagnosis> {
     facts.examined.values().filter(|node| node.voter)
 }
 
-fn slow_disk(voter: &NodeDiagnosis) -> Option<Finding> {
+fn slow_disk(voter: &NodeDiagnosis) -> Option<Problem> {
     let flush_ms = voter.flush_ms.filter(|ms| *ms >= SLOW_FLUSH_MS)?;
     let text = format!("the voter {} takes {flush_ms} ms to flush its disk", voter.name);
     let means = "each change waits for the disks of a majority of the voters";
     let hint = "move its data directory to a faster disk";
-    Some(finding("slow_voter_disk", vec![voter.name.clone()], text, means, hint))
+    Some(broken(ProblemKind::SlowVoterDisk, vec![voter.name.clone()], text, means, hint))
 }
 
 /// Reports a cell in which even the best-placed voter is far from a majority.
-fn far_voters(facts: &CellFacts) -> Option<Finding> {
+fn far_voters(facts: &CellFacts) -> Option<Problem> {
     let all = facts.all_voters();
     let to_majority_us = |voter: &NodeDiagnosis| {
         // The voter itself counts as near, and so does any voter that it has not measured.
@@ -52,5 +52,6 @@ fn far_voters(facts: &CellFacts) -> Option<Finding> {
     }
     let text = format!("the voters are far apart, and need {round_trip_ms} ms to reach a majority");
     let means = "changes and failovers take longer";
-    Some(finding("far_voters", facts.names(all), text, means, "run most of the voters close to each other"))
+    let hint = "run most of the voters close to each other";
+    Some(broken(ProblemKind::FarVoters, facts.names(all), text, means, hint))
 }

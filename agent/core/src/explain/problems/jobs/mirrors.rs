@@ -1,35 +1,27 @@
 //! The problems of a job's mirrored volumes.
 
-use api::{
-    documents::mirrors::{MirrorState, TaskMirror},
-    observe::problems::{ProblemKind, ProblemSeverity},
+use api::documents::mirrors::MirrorState;
+use model::{
+    problem::{Problem, ProblemKind},
+    util::text::counted,
 };
-use model::{job::quantity::format_bytes, util::text::counted};
 
 use super::{Found, Job};
-use crate::explain::mirrors::all_of_job;
+use crate::explain::{
+    doctor::mirrors::{almost_full, state},
+    mirrors::all_of_job,
+};
 
 impl Job<'_> {
     pub(super) fn mirror_problems(&self) -> [Option<Found>; 3] {
         let mirrors = all_of_job(self.census.intent(), self.view, self.key);
-        [self.degraded(&mirrors), self.diverged(), self.almost_full(&mirrors)]
-    }
-
-    /// A resync counts too, so that an alert is resolved only when a failover is possible again.
-    fn degraded(&self, mirrors: &[TaskMirror]) -> Option<Found> {
-        let affected: Vec<_> = mirrors.iter().filter(|it| !it.status.state.is(MirrorState::InSync)).collect();
-        let first = affected.first()?;
-        let state = format!("are {}", first.status.summary());
-        let mut found = self.volume_problem(ProblemKind::VolumeDegraded, &affected, &state)?;
-        if first.status.differing_bytes.is_some() {
-            found.fix(
-                format!("covey volume verify {}/{} --repair", self.key, first.index),
-                "overwrites the secondary; first check that the task's data is intact",
-            );
-        } else {
-            found.fix("covey volume ls", "shows the copies; there is no failover until they are in sync");
-        }
-        Some(found)
+        // A resync counts too, so that an alert is resolved only when a failover is possible again.
+        let out_of_sync = mirrors.iter().filter(|it| !it.status.state.is(MirrorState::InSync));
+        [
+            self.merge(ProblemKind::VolumeDegraded, out_of_sync.filter_map(state)),
+            self.diverged(),
+            self.merge(ProblemKind::VolumeFull, mirrors.iter().filter_map(almost_full)),
+        ]
     }
 
     /// PROTOCOL mirror-divergence
@@ -60,31 +52,20 @@ impl Job<'_> {
         let steps: Vec<String> = steps.into_iter().flatten().collect();
         found.fix(steps.join(" && "), "continues with that copy, and sets the present data aside");
         found.fix(format!("covey volume rm {aside}"), "deletes that copy, if you do not need its data");
-        Some(Found { severity: ProblemSeverity::Broken, ..found })
+        Some(found.broken())
     }
 
-    fn almost_full(&self, mirrors: &[TaskMirror]) -> Option<Found> {
-        let affected: Vec<_> = mirrors.iter().filter(|it| it.status.is_almost_full()).collect();
-        let first = affected.first()?;
-        let state =
-            format!("use {} % of {}", first.status.used_percent?, format_bytes(first.status.size_bytes));
-        let mut found = self.volume_problem(ProblemKind::VolumeFull, &affected, &state)?;
-        found.fix(
-            format!("covey volume show {}/{}", self.key, first.index),
-            "shows the volumes; raise their `size` in the job file, or delete files",
-        );
-        Some(found)
-    }
-
-    /// `state` describes the first of the affected tasks.
-    fn volume_problem(&self, kind: ProblemKind, affected: &[&TaskMirror], state: &str) -> Option<Found> {
-        let (first, others) = affected.split_first()?;
-        let mut found = self.problem(kind, format!("the volumes of {}/{} {state}", first.job, first.index));
-        if !others.is_empty() {
-            found.problem.cause += &format!("; likewise {}", counted(others.len(), "more task"));
+    /// Makes one problem of the job from those of its tasks.
+    fn merge(&self, kind: ProblemKind, mut of_tasks: impl Iterator<Item = Problem>) -> Option<Found> {
+        let first = of_tasks.next()?;
+        let others = of_tasks.count();
+        let mut found = self.problem(kind, first.cause);
+        if others > 0 {
+            found.problem.cause += &format!("; likewise {}", counted(others, "more task"));
         }
-        found.problem.index = Some(first.index);
-        found.problem.tasks = affected.len() as u32;
+        found.problem.index = first.index;
+        found.problem.tasks = others as u32 + 1;
+        found.problem.fixes = first.fixes;
         Some(found)
     }
 }

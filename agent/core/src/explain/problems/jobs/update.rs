@@ -1,11 +1,14 @@
 //! The problems of a job's update.
 
-use api::observe::problems::{
-    ProblemKind,
-    ProblemSeverity::{Broken, Waiting},
-};
 use ledger::UpdateState;
-use model::{obstacle::Infeasible, task::why_not_ready};
+use model::{
+    obstacle::Infeasible,
+    problem::{
+        ProblemKind,
+        Severity::{Broken, Waiting},
+    },
+    task::why_not_ready,
+};
 
 use super::{Found, Job, USUAL_START_MS};
 use crate::place::{needs_approval, status::census::Counted};
@@ -43,7 +46,7 @@ impl Job<'_> {
         let (mut found, task) =
             self.select(ProblemKind::UpdateWaits, ["waits", "wait"], |task| why(task).is_some())?;
         found.problem.cause += &format!(" for version {}: {}", to.number, why(task)?);
-        found.since_ms = Some(record.changed_ms);
+        found.problem.since_ms = Some(record.changed_ms);
         found.fix(format!("covey why {}", self.key), "shows what would help");
         if is_open {
             found.fix(format!("covey job abort {}", self.key), "aborts the update");
@@ -64,7 +67,7 @@ impl Job<'_> {
         );
         let mut found = self.problem(ProblemKind::UpdateFailed, cause);
         found.fix(format!("covey job history {}", self.key), "shows why; then run the corrected file");
-        Some(Found { severity: Broken, ..found })
+        Some(found.broken())
     }
 
     pub(super) fn update(&self) -> Option<Found> {
@@ -98,10 +101,10 @@ impl Job<'_> {
         let has_failed = matches!(update.state, UpdateState::Halted | UpdateState::Back);
         let kind = if has_failed { ProblemKind::UpdateFailed } else { ProblemKind::UpdateWaits };
         let mut found = self.problem(kind, format!("the update to version {to} {state}"));
-        found.since_ms = Some(since_ms);
+        found.problem.since_ms = Some(since_ms);
         found.problem.index = update.failed;
         found.problem.tasks = update.released.len() as u32;
-        found.severity = if update.state == UpdateState::Halted { Broken } else { Waiting };
+        found.problem.severity = if update.state == UpdateState::Halted { Broken } else { Waiting };
         found.fix(format!("covey {command}"), text);
         if update.state.is_open() {
             found.fix(

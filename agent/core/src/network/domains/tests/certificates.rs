@@ -131,6 +131,6 @@ fn a_failed_renewal_does_not_claim_that_https_is_down() {
     ledger.domains = domains.records;
 
     let found = crate::explain::doctor::failing_domains(&ledger, START + 61 * DAY);
-    let failure = found.iter().find(|it| it.kind == "certificate").unwrap();
-    assert_eq!(failure.means, "its old certificate stays, and is valid for 29 days");
+    let failure = found.iter().find(|it| it.kind == model::problem::ProblemKind::Certificate).unwrap();
+    assert_eq!(failure.effect, "its old certificate stays, and is valid for 29 days");
 }
