@@ -52,7 +52,7 @@ must systemd-run -p Delegate=yes -p StandardOutput=append:/tmp/agent.log \
   -E HOME -E COVEY_SOCKET -E TMPDIR=/data covey dev
 await 'covey nodes'
 must covey token --role user --name eve
-must covey quota bounds eve --node-disk 32MiB
+must covey quota set eve node-disk=32MiB
 "#;
 
 /// What holds for both kinds of pool.
@@ -74,7 +74,7 @@ must inside rm -r /v/many
 
 # The pool grows under the running task, which keeps its writable layer.
 must inside touch /same-run
-must covey quota bounds eve --node-disk 256MiB
+must covey quota set eve node-disk=256MiB
 await 'fits /plain 200'
 must inside test -e /same-run
 
@@ -94,10 +94,10 @@ must exceeds /plain 200
 stop
 start ', size = "128MiB"'
 must fits /v 70
-must covey quota bounds eve --node-disk 32MiB
+must covey quota set eve node-disk=32MiB
 await 'exceeds /plain 8'
 await 'fits /v 70'
-must covey quota bounds eve --node-disk 256MiB
+must covey quota set eve node-disk=256MiB
 await 'fits /plain 80'
 "#;
 

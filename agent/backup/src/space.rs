@@ -20,7 +20,7 @@ pub(crate) fn check(dir: &Path, bytes: u64) -> Result<()> {
     }
     let [needed, free, reserve] = [bytes, free, reserve].map(|bytes| bytes.div_ceil(1 << 20));
     Err(Error::local(format_args!(
-        "not enough disk space on the node, or within the owner's limit there (see `covey user quota limits`): \
+        "not enough disk space on the node, or within the owner's quota there (see `covey user quota ls OWNER`): \
          {needed} MiB needed, {free} MiB free, {reserve} MiB reserved"
     )))
 }

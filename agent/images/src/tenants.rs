@@ -102,7 +102,7 @@ impl Images {
             &owner,
             "image space",
             format_bytes(limit_bytes),
-            Some("--node-images SIZE"),
+            Some("node-images=SIZE"),
         );
         self.remove_leftovers(&owner, BTreeSet::new()).await;
         Err(Refusal::over_quota(refusal.message, "`covey image ls` lists the images"))

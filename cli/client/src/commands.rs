@@ -24,7 +24,7 @@ use serde_json::json;
 use tokio::task::yield_now;
 
 use self::{
-    access::{context, secrets, token},
+    access::{context, quota, secrets, token},
     cell::{freeze, recovery, upgrades},
     jobs::{change, render, run, schema, set, settle, stack, trigger, update},
     nodes::{drain, node, remote},
@@ -384,7 +384,7 @@ async fn request_user(verb: User, session: &Session) -> Result<(), Failure> {
         User::Show { name } => details::user(&name, session).await,
         User::Grant(args) => access::grant(args, session).await,
         User::Manage(verb) => access::user(verb, session).await,
-        User::Quota(verb) => access::quota(verb, session).await,
+        User::Quota(verb) => quota::quota(verb, session).await,
     }
 }
 
@@ -394,7 +394,7 @@ fn describe_user(verb: &User) -> String {
         User::Grant(args::cell::Grant { user: Some(user), .. }) => format!("change the rights of {user}"),
         User::Grant(_) => "list users and their rights".into(),
         User::Manage(verb) => access::describe_user(verb),
-        User::Quota(verb) => access::describe_quota(verb),
+        User::Quota(verb) => quota::describe(verb),
     }
 }
 

@@ -39,11 +39,9 @@ pub(crate) use self::{
     access::{
         audit::{audit, audit_line},
         context::{ContextCredentials, ContextItem, contexts},
+        quota::{amounts, custom_quotas, quota_changed, quota_removed, quotas, quotas_of_owner},
         secrets::{secret_changed, secrets},
-        user::{
-            amounts, bounds, granted, login_removed, node_limits, quota_capacity, quota_changed,
-            quota_removed, quotas, token_removed, tokens, user_removed, users,
-        },
+        user::{granted, login_removed, token_removed, tokens, user_removed, users},
     },
     backups::{
         backed_up, backups, missing_images, restore_plan, snapshot, snapshot_stored, store, taken,

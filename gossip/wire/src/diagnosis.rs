@@ -131,7 +131,7 @@ pub struct ReachedLimit {
     pub resource: String,
     /// The size of the limit, such as `4096` or `2 GiB`.
     pub limit: String,
-    /// The option of `covey user quota bounds` that raises the limit, such as `--node-disk SIZE`. Absent if the
+    /// The argument of `covey user quota set` that raises the limit, such as `node-disk=SIZE`. Absent if the
     /// limit is fixed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub option: Option<String>,

@@ -26,7 +26,7 @@ pub struct Payer {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the images of `{owner}` would exceed their limit of {limit_mib} MiB on this node; remove one with \
-     `covey image rm`, or ask an admin for more: covey user quota bounds {owner} --node-images SIZE"
+     `covey image rm`, or ask an admin for more: covey user quota set {owner} node-images=SIZE"
 )]
 pub struct NoAllowance {
     owner: String,

@@ -38,7 +38,7 @@ fn a_bomb_of_bytes_or_inodes_stops_at_the_tenants_limit_and_leaves_nothing() {
     for bomb in [zeros, files, directories] {
         let world = World::new();
         let error = load(&world, "ann", bomb).unwrap_err();
-        assert!(error.contains("covey user quota bounds ann --node-images"), "{error}");
+        assert!(error.contains("covey user quota set ann node-images"), "{error}");
         assert_eq!(world.store.accounts().used_bytes("ann"), 0);
         assert!(world.store.stored_images().unwrap().is_empty());
     }

@@ -20,6 +20,7 @@ mod envelope;
 pub mod http;
 pub mod jobs;
 pub mod observe;
+pub mod quota;
 pub mod recovery;
 mod reply;
 pub mod rotation;

@@ -29,7 +29,7 @@ pub struct Ceilings {
     pub backup_bytes: Option<u64>,
 }
 
-/// Selects one ceiling or all of them. The names are those of the options of `covey user quota bounds`.
+/// Selects one ceiling or all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum CeilingName {

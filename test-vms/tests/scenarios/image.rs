@@ -72,7 +72,7 @@ fn a_second_push_of_200_mib_with_a_new_layer_of_1_mib_transfers_less_than_3_mib(
     let token = cell.covey("h1", &["token", "--role", "user", "--name", "ann"]).unwrap();
     cell.add_host(LAPTOP).unwrap();
     cell.covey(LAPTOP, &["login", "--node", &address(&members[0]), "--token", token.trim()]).unwrap();
-    cell.covey("h1", &["quota", "bounds", "ann", "--node-images", "1GiB"]).unwrap();
+    cell.covey("h1", &["quota", "set", "ann", "node-images=1GiB"]).unwrap();
 
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path();

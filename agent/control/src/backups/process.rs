@@ -128,9 +128,7 @@ pub(super) async fn run(
         ),
         Fault::Limit => (
             ErrorCode::OverQuota,
-            Some(
-                "keep fewer backups, or ask an admin for more: covey user quota bounds OWNER --backups SIZE",
-            ),
+            Some("keep fewer backups, or ask an admin for more: covey user quota set OWNER backups=SIZE"),
         ),
         Fault::Local => (ErrorCode::Failed, None),
     };

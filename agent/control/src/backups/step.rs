@@ -269,7 +269,7 @@ impl LocalStep {
         if let (Err(refusal), Some(limit)) = (&saved, limit)
             && refusal.code == ErrorCode::OverQuota
         {
-            backups.journal.tenant_limit(&job.owner, "backup space", limit, Some("--backups SIZE"));
+            backups.journal.tenant_limit(&job.owner, "backup space", limit, Some("backups=SIZE"));
         }
         saved
     }

@@ -121,7 +121,7 @@ impl Images {
             let message = format!("a layer of {reference} is larger than your limit for images");
             return Err(Refusal::over_quota(
                 message,
-                "an admin can pull the image, or raise `--node-images`",
+                "an admin can pull the image, or raise the quota `node-images`",
             ));
         }
         let mut hasher = Hasher::default();

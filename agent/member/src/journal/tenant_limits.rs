@@ -68,8 +68,8 @@ impl Journal {
     /// Reports that `owner` has reached a limit on this node. `covey why` and `covey cell doctor` show it until five
     /// minutes after the last report. Only the first report adds an event, so callers may repeat it freely.
     ///
-    /// For example, `tenant_limit("ann", "disk space", "2 GiB", Some("--node-disk SIZE"))` reads "ann has reached
-    /// their limit of disk space on h1 (2 GiB)". `option` is the option of `covey user quota bounds` that raises it.
+    /// For example, `tenant_limit("ann", "disk space", "2 GiB", Some("node-disk=SIZE"))` reads "ann has reached
+    /// their limit of disk space on h1 (2 GiB)". `option` is the argument of `covey user quota set` that raises it.
     pub fn tenant_limit(
         &self,
         owner: &str,

@@ -210,7 +210,7 @@ impl Containers {
     }
 
     fn report_log_limit(&self, owner: &str, limit: u64) {
-        self.files.journal.tenant_limit(owner, "log space", format_bytes(limit), Some("--node-logs SIZE"));
+        self.files.journal.tenant_limit(owner, "log space", format_bytes(limit), Some("node-logs=SIZE"));
     }
 
     /// Returns `None` on a worker, which learns the ceilings only from offers.

@@ -1,4 +1,4 @@
-//! `covey user quota limits`. A default limit depends on the node, so every node is asked.
+//! `covey user quota ls`. A default limit depends on the node, so every node is asked.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -65,8 +65,8 @@ pub(crate) async fn set_bounds(cx: &Context<'_>, owner: &str, new: NewBounds) ->
     let for_tenants = new.ceilings.without(CeilingName::NodeImages);
     if !model::is_default(&for_tenants) && cx.ledger().ceilings_of(owner).is_none() {
         let message = format!(
-            "`{owner}` is an admin, and admins have no limits on nodes or for backups, \
-             except --node-images for their API tokens"
+            "`{owner}` is an admin, and admins have no quotas on nodes or for backups, \
+             except node-images for their API tokens"
         );
         return Err(Refusal::invalid(message).into());
     }

@@ -70,7 +70,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get::<calls::ListLimits>("/v1/limits"),
         Route::post::<calls::SetQuota>("/v1/quotas/{owner}/{band}"),
         Route::delete::<calls::RemoveQuota>("/v1/quotas/{owner}/{band}"),
-        route!(POST "/v1/bounds/{owner}", "Changes how much of the ledger, the nodes and the store an owner may use",
+        route!(POST "/v1/bounds/{owner}", "Sets the quotas that apply in all bands together",
             (jobs: Option<u64>, tasks: Option<u64>, ledger_bytes: Option<u64>, ceilings: Option<Ceilings>,
                 reset: Option<CeilingName>) -> Bounds,
             |c| calls::SetBounds {

@@ -2,12 +2,9 @@
 
 pub(crate) mod secrets;
 
-use api::observe::audit::MAX_ENTRIES;
+use api::{observe::audit::MAX_ENTRIES, quota::QuotaName};
 use clap::{Args, Subcommand};
-use model::{
-    ceilings::CeilingName,
-    job::{Band, quantity::parse_bytes},
-};
+use model::job::Band;
 
 use crate::args::{
     jobs::wait_options::effect_options,
@@ -61,66 +58,47 @@ pub(crate) enum TokenVerb {
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Quota {
-    /// Set the quota of an owner in a band
+    /// Set quotas of a user or a team
     ///
-    /// It replaces the whole quota of that band: a resource that you do not name has no limit.
+    /// With BAND, the quota limits what the owner's tasks may request in that band: cpu, memory, disk, or another resource of
+    /// nodes. It replaces the band's whole quota, so a resource that you do not name becomes unlimited. The quotas of production
+    /// and monitoring promise capacity: together they may not exceed what the cell has, unless you give --force.
     ///
-    /// The quotas of production and monitoring promise capacity: together they may not exceed what the cell has, unless --force is given.
-    /// Lower bands may be oversold.
-    #[command(
-        after_help = "Examples:\n  covey user quota set ann production cpu=20 memory=64GiB\n  covey user quota set ci batch cpu=100 \
-                            --until 2027-06-30"
-    )]
+    /// Without BAND, only the quotas that you name change, and they apply in all bands together. In the cell, they are jobs,
+    /// tasks, ledger and backups. On each node, they are node-disk, node-images, node-logs, node-processes and node-connections.
+    #[command(after_help = "Examples:\n  covey user quota set ann production cpu=20 memory=64GiB\n  \
+                            covey user quota set ci batch cpu=100 --until 2027-06-30\n  \
+                            covey user quota set ann node-disk=200GiB jobs=5000")]
     #[command(args = effect_options())]
     Set(SetQuota),
-    /// List quotas and their usage
-    #[command(after_help = "Example: covey user quota ls")]
-    Ls,
-    /// Remove the quota of an owner in a band
-    #[command(after_help = "Example: covey user quota rm ann batch")]
-    #[command(args = effect_options())]
-    Rm {
-        /// Owner of the jobs
-        owner: String,
-        /// free, batch, production or monitoring
-        band: Band,
-    },
-    /// Show the cell's capacity, and how much of it production and monitoring quotas promise
-    #[command(after_help = "Example: covey user quota capacity")]
-    Capacity,
-    /// Show how much disk, image space, log space and processes you may use on a node
+    /// List quotas with their use, and how much of the cell they promise
     ///
-    /// Each limit is shown with its use, for the node on which you are closest to it.
-    #[command(after_help = "Examples:\n  covey user quota limits\n  covey user quota limits shop")]
-    Limits {
-        /// Show the limits of this user or team instead of your own
+    /// A quota on nodes is shown for the node where the owner is closest to it.
+    #[command(after_help = "Examples:\n  covey user quota ls\n  covey user quota ls ann")]
+    Ls {
+        /// List this owner's quotas, including defaults [default: all that an admin has set]
         owner: Option<String>,
     },
-    /// Show or change the limits that owners have in all bands together
-    ///
-    /// Every node keeps the ledger in memory, so each owner is limited by default to 1000 jobs that have not
-    /// ended, 200000 tasks, and 64MiB of job documents and versions. An ended job is reduced to its result
-    /// after 7 days, or earlier if its owner needs the space. A stopped service is reduced only for lack of space.
-    ///
-    /// Every owner except the admins also has limits on each node and for backups. By default, these are a
-    /// fraction of what the node or the store has.
-    #[command(
-        after_help = "Examples:\n  covey user quota bounds\n  covey user quota bounds ci --jobs 5000 --ledger 256MiB"
-    )]
+    /// Remove the quota of a band, or return another quota to its default
+    #[command(after_help = "Examples:\n  covey user quota rm ann batch\n  covey user quota rm ann node-disk")]
     #[command(args = effect_options())]
-    Bounds(Bounds),
+    Rm {
+        /// A user or a team
+        owner: String,
+        /// A band, or the name of a quota such as node-disk
+        #[arg(value_name = "BAND|NAME", value_parser = parse_removed_quota)]
+        quota: RemovedQuota,
+    },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SetQuota {
-    /// Owner of the jobs: a user or a team
+    /// A user or a team
     pub(crate) owner: String,
-    /// free, batch, production or monitoring
-    pub(crate) band: Band,
-    /// cpu, memory, disk, or another resource of nodes
-    #[arg(value_name = "RESOURCE=AMOUNT", required = true)]
-    pub(crate) limits: Vec<String>,
-    /// Date or time at which the quota expires
+    /// The limits, optionally after a band: free, batch, production or monitoring
+    #[arg(value_name = "[BAND] NAME=AMOUNT", required = true)]
+    pub(crate) words: Vec<String>,
+    /// Date or time at which a band's quota expires
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) until: Option<u64>,
     /// Promise more than the cell has
@@ -128,45 +106,19 @@ pub(crate) struct SetQuota {
     pub(crate) force: bool,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct Bounds {
-    /// A user or a team [default: list all owners]
-    pub(crate) owner: Option<String>,
-    /// Limit on unfinished jobs
-    #[arg(long, value_name = "N", requires = "owner")]
-    pub(crate) jobs: Option<u64>,
-    /// Limit on their tasks
-    #[arg(long, value_name = "N", requires = "owner")]
-    pub(crate) tasks: Option<u64>,
-    /// Limit on ledger space, such as 256MiB
-    #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
-    pub(crate) ledger: Option<u64>,
-    /// Limit on volumes and written files on each node
-    #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
-    pub(crate) node_disk: Option<u64>,
-    /// Limit on images on each node
-    #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
-    pub(crate) node_images: Option<u64>,
-    /// Limit on logs on each node
-    #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
-    pub(crate) node_logs: Option<u64>,
-    /// Limit on processes and threads on each node
-    #[arg(long, value_name = "N", requires = "owner")]
-    pub(crate) node_processes: Option<u64>,
-    /// Limit on connections on each node
-    #[arg(long, value_name = "N", requires = "owner")]
-    pub(crate) node_connections: Option<u64>,
-    /// Limit on backups in the store
-    #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
-    pub(crate) backups: Option<u64>,
-    /// Return a limit to its default: node-disk, another node limit, backups, or all of these
-    #[arg(long, value_name = "LIMIT", requires = "owner", value_parser = parse_ceiling_name)]
-    pub(crate) reset: Option<CeilingName>,
+/// What `covey user quota rm` removes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RemovedQuota {
+    Band(Band),
+    Named(QuotaName),
 }
 
-fn parse_ceiling_name(text: &str) -> Result<CeilingName, String> {
-    let names = "node-disk, node-images, node-logs, node-processes, node-connections, backups or all";
-    serde_json::from_value(text.into()).map_err(|_| format!("expected {names}"))
+fn parse_removed_quota(text: &str) -> Result<RemovedQuota, &'static str> {
+    match (text.parse::<Band>(), QuotaName::find(text)) {
+        (Ok(band), _) => Ok(RemovedQuota::Band(band)),
+        (_, Some(name)) => Ok(RemovedQuota::Named(name)),
+        _ => Err("must be a band, or a name from `covey user quota set --help`"),
+    }
 }
 
 /// Show who has changed what, and who was denied

@@ -199,12 +199,14 @@ pub(crate) enum User {
     },
     #[command(args = effect_options())]
     Grant(cell::Grant),
-    /// Show and set what an owner's tasks may request
+    /// Show and set how much users and teams may use
     ///
     /// A job is rejected at submission if its owner's tasks in that band would request more than the quota.
     /// Resources and bands without a quota are unlimited, and the free band needs none. The production and
     /// monitoring bands require a quota or a right (`covey user grant`). Reducing a quota or letting it expire
     /// does not stop running tasks.
+    ///
+    /// Owners also have default quotas for their jobs, their backups, and what they use on each node.
     #[command(
         subcommand,
         after_help = "Examples:\n  covey user quota ls\n  covey user quota set ann production cpu=20 memory=64GiB"

@@ -38,6 +38,8 @@ const USUAL_VERBS: &[(&[&str], &str)] = &[
     (&["restore"], "volume restore JOB/INDEX', or for jobs and settings 'covey cell snapshot restore"),
     (&["domain", "domains", "ingress"], "set JOB domain=NAME"),
     (&["user add", "user create"], "cell token --role user --name NAME"),
+    (&["user quota bounds"], "user quota set OWNER NAME=AMOUNT"),
+    (&["user quota limits"], "user quota ls OWNER"),
     (&["whoami", "logout"], "cell context --help"),
 ];
 

@@ -1,24 +1,18 @@
-//! `covey user`, `covey user grant`, `covey user quota`, and `covey cell token ls|rm`.
+//! `covey user`, `covey user grant`, and `covey cell token ls|rm`.
 
 pub(crate) mod context;
+pub(crate) mod quota;
 pub(crate) mod secrets;
 pub mod token;
 
-use api::{
-    calls,
-    documents::{List, cell},
-};
-use ledger::NewBounds;
-use model::ceilings::{Ceilings, NodeCeilings};
+use api::{calls, documents::cell};
 use model::ids::Principal;
 use serde::Deserialize;
-use serde_json::json;
 
 use crate::{
     args::{
-        access::{Bounds, Quota, SetQuota, TokenVerb, User},
+        access::{TokenVerb, User},
         cell::Grant,
-        nodes::node_values::Capacity,
     },
     document,
     failure::Failure,
@@ -56,64 +50,11 @@ pub(super) async fn token(verb: TokenVerb, session: &Session) -> Result<(), Fail
     }
 }
 
-pub(super) async fn quota(verb: Quota, session: &Session) -> Result<(), Failure> {
-    match verb {
-        Quota::Ls => session.show(calls::ListQuotas {}, |all| output::quotas(&all.document)).await,
-        Quota::Capacity => {
-            session.show(calls::ListQuotas {}, |all| output::quota_capacity(&all.document)).await
-        }
-        Quota::Set(SetQuota { owner, band, limits, until: until_ms, force }) => {
-            let Capacity(limits) = limits.join(",").parse().map_err(Failure::Arguments)?;
-            let call = calls::SetQuota { owner, band, limits: limits.clone(), until_ms, force };
-            session.show(call, |quota| output::quota_changed(quota, &limits)).await
-        }
-        Quota::Limits { owner } => session.show(calls::ListLimits { owner }, output::node_limits).await,
-        Quota::Bounds(args) => bounds(args, session).await,
-        Quota::Rm { owner, band } => {
-            session.show(calls::RemoveQuota { owner, band }, output::quota_removed).await
-        }
-    }
-}
-
-async fn bounds(args: Bounds, session: &Session) -> Result<(), Failure> {
-    let node = NodeCeilings {
-        disk_bytes: args.node_disk,
-        log_bytes: args.node_logs,
-        processes: args.node_processes,
-        connections: args.node_connections,
-    };
-    let ceilings = Ceilings { node, node_image_bytes: args.node_images, backup_bytes: args.backups };
-    let bounds = NewBounds {
-        jobs: args.jobs,
-        tasks: args.tasks,
-        ledger_bytes: args.ledger,
-        ceilings,
-        reset: args.reset,
-    };
-    if let Some(owner) = args.owner.clone().filter(|_| bounds != NewBounds::default()) {
-        let answer = session.ask(calls::SetBounds { owner, bounds }).await?;
-        return session.out.print(&answer, |owner| output::bounds(std::slice::from_ref(owner)));
-    }
-    let mut items = session.read(calls::ListQuotas {}).await?.document.bounds;
-    items.retain(|item| args.owner.as_ref().is_none_or(|owner| *owner == item.owner));
-    session.out.print(&json!({"items": items}), |list: &List<cell::Bounds>| output::bounds(&list.items))
-}
-
 /// Describes the verb's action for error messages.
 pub(super) fn describe_user(verb: &User) -> String {
     match verb {
         User::Ls => "list users".into(),
         User::Rm { name, .. } => format!("remove the user {name}"),
-    }
-}
-
-/// Describes the verb's action for error messages.
-pub(super) fn describe_quota(verb: &Quota) -> String {
-    match verb {
-        Quota::Set(new) => format!("set the quota of {}", new.owner),
-        Quota::Rm { owner, .. } => format!("remove the quota of {owner}"),
-        Quota::Bounds(_) => "show or change the bounds of owners".into(),
-        _ => "show quotas".into(),
     }
 }
 

@@ -2,5 +2,6 @@
 
 pub(crate) mod audit;
 pub(crate) mod context;
+pub(crate) mod quota;
 pub(crate) mod secrets;
 pub(crate) mod user;

@@ -48,9 +48,9 @@ fn a_user_at_the_image_limit_makes_room_by_removing_their_own_image() {
     let ann = log_in(dir, &nodes[0], &addresses[0], "ann");
     let eve = log_in(dir, &nodes[0], &addresses[0], "eve");
     // An image takes a little more than 2 MiB, and another MiB while it is loaded.
-    done(nodes[0].command(&["quota", "bounds", "ann", "--node-images", "4MiB"]));
+    done(nodes[0].command(&["quota", "set", "ann", "node-images=4MiB"]));
     done(run_stack(dir, &ann, "first"));
-    assert_refused(run_stack(dir, &ann, "second"), "covey user quota bounds ann --node-images");
+    assert_refused(run_stack(dir, &ann, "second"), "covey user quota set ann node-images");
 
     let name = sent_image(&ann, "reference");
     done(ann.command(&["stop", "first-web"]));

@@ -135,21 +135,21 @@ fn a_tenant_sees_their_real_limits_and_an_admin_resets_one() {
     let node = Node::start(CAPACITY);
     let ann = log_in(&node, "ann");
     let limit = |resource: &str| {
-        let list: Value = serde_json::from_str(&as_user(&ann, "quota limits --json")).unwrap();
-        list["items"].as_array().unwrap().iter().find(|row| row["resource"] == resource).unwrap().clone()
+        let list: Value = serde_json::from_str(&as_user(&ann, "quota ls ann --json")).unwrap();
+        list["on_nodes"].as_array().unwrap().iter().find(|row| row["resource"] == resource).unwrap().clone()
     };
     let default = limit("processes");
     assert!(default["limit"].as_u64().unwrap() > 0 && default["is_default"] == true, "{default}");
-    as_root(&node, "quota bounds ann --node-processes 77 --node-disk 32MiB");
+    as_root(&node, "quota set ann node-processes=77 node-disk=32MiB");
     assert_eq!(limit("processes")["limit"], 77);
-    as_root(&node, "quota bounds ann --reset node-processes");
+    as_root(&node, "quota rm ann node-processes");
     assert_eq!(limit("processes"), default);
 
     start(&node, "ann", "");
     for resource in ["disk_bytes", "log_bytes", "processes"] {
         until(resource, || limit(resource)["used"].as_u64().unwrap() > 0);
     }
-    for line in ["quota limits", "quota bounds"] {
+    for line in ["quota ls ann", "quota ls"] {
         let shown = as_user(&ann, line);
         assert!(shown.contains("32MiB") && shown.lines().all(|row| row.len() <= 100), "{shown}");
     }

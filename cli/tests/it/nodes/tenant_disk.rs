@@ -55,7 +55,7 @@ fn has_mounts(node: &Node) -> bool {
 fn a_tenant_fills_only_their_own_pool_and_why_names_them() {
     let node = Node::start(CAPACITY);
     succeeds(&node, &["token", "--role", "user", "--name", "eve"]);
-    succeeds(&node, &["quota", "bounds", "eve", "--node-disk", "16MiB"]);
+    succeeds(&node, &["quota", "set", "eve", "node-disk=16MiB"]);
     start(&node, "eve", "");
     start(&node, "root", "");
 
@@ -96,7 +96,7 @@ fn a_volume_keeps_its_files_when_it_gets_a_size_and_when_the_size_changes() {
 fn a_task_starts_although_its_pool_has_no_room_to_copy_its_volume_into_a_size() {
     let node = Node::start(CAPACITY);
     succeeds(&node, &["token", "--role", "user", "--name", "eve"]);
-    succeeds(&node, &["quota", "bounds", "eve", "--node-disk", "64MiB"]);
+    succeeds(&node, &["quota", "set", "eve", "node-disk=64MiB"]);
     // A move or a restore leaves plain files too.
     start(&node, "eve", "");
     assert!(can_write(&node, "eve", "/v/x", 25));
@@ -128,14 +128,14 @@ fn a_tenants_data_survives_unmounting_and_a_lower_ceiling() {
     let args = ["agent", "--listen", "127.0.0.1:0", "--capacity", CAPACITY, "--data"];
     node.agent = support::agent(command(node.dir.path(), &args).arg(node.dir.path().join("data")));
     start(&node, "eve", ", size = '32MiB'");
-    succeeds(&node, &["quota", "bounds", "eve", "--node-disk", "16MiB"]);
+    succeeds(&node, &["quota", "set", "eve", "node-disk=16MiB"]);
     // Writing too early would create a file whose space the next attempt could reuse.
     until("the lower ceiling applies", || {
         inside(&node, "eve", "[ $(/busybox stat -f -c %a /) -lt 256 ]").starts_with("Some(0)")
     });
     assert!(!can_write(&node, "eve", "/x", 4));
     assert_eq!(inside(&node, "eve", "/busybox cat /v/file"), "Some(0): kept\n");
-    succeeds(&node, &["quota", "bounds", "eve", "--node-disk", "128MiB"]);
+    succeeds(&node, &["quota", "set", "eve", "node-disk=128MiB"]);
     until("the higher ceiling applies", || can_write(&node, "eve", "/x", 4));
     node.stop_job("eve/db");
 }

@@ -131,19 +131,19 @@ calls! {
         events: ["token_removed"],
     }
 
-    /// Lists the quotas and bounds of all owners.
+    /// Lists the quotas of all owners.
     pub struct ListQuotas {} -> Single<Quotas> {
         route: Read,
         verb: Verb::new("quota ls", Need::Login, Audited::IfDenied),
     }
 
-    /// Lists the limits that a tenant has on nodes, each for the node where it is fullest.
+    /// Measures a tenant's quotas on nodes, each for the node where it is fullest.
     pub struct ListLimits {
         /// Defaults to the caller.
         owner: Option<String> [MAX_NAME],
     } -> List<NodeLimit> {
         route: Direct,
-        verb: Verb::new("quota limits", Need::Login, Audited::IfDenied),
+        verb: ListQuotas::VERB,
     }
 
     /// Sets how much an owner's tasks may request in a band.
@@ -175,13 +175,13 @@ calls! {
         events: ["quota_set"],
     }
 
-    /// Changes how much of the ledger an owner may use.
+    /// Changes an owner's quotas that apply in all bands together.
     pub struct SetBounds {
         owner: String [MAX_NAME],
         bounds: NewBounds,
     } -> Bounds {
         route: Change,
-        verb: Verb::new("quota bounds", Need::Admin, Audited::AtEnd),
+        verb: SetQuota::VERB,
         action: |call, action| action.with(&call.owner).fields(call.bounds),
     }
 

@@ -140,7 +140,7 @@ pub const METRICS_ROLE: &str = "metrics";
 /// The `role` in the documents of an API token.
 pub const API_ROLE: &str = "api";
 
-/// The output of `covey user quota ls` and `covey user quota capacity`.
+/// The output of `covey user quota ls`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Quotas {
@@ -156,7 +156,7 @@ pub struct Quotas {
     pub bounds: Vec<Bounds>,
 }
 
-/// How much of the ledger an owner may use and currently uses, as listed by `covey user quota bounds`.
+/// How much of the ledger an owner may use and currently uses, as listed by `covey user quota ls`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Bounds {
@@ -168,7 +168,7 @@ pub struct Bounds {
     pub ceilings: Option<Ceilings>,
 }
 
-/// One limit of a tenant, on the node where they use the largest part of it, as listed by `covey user quota limits`.
+/// One limit of a tenant, on the node where they use the largest part of it, as listed by `covey user quota ls`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeLimit {

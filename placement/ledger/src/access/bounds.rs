@@ -135,9 +135,9 @@ pub(crate) fn check_owner(owner: &str) -> Result<(), Rejection> {
     }
 }
 
-/// Adds to `hint` how an admin can raise the bound with `option`.
+/// Adds to `hint` how an admin can raise the quota, with an `option` such as `jobs=N`.
 fn over_bounds(owner: &str, message: &str, hint: &str, option: &str) -> Refusal {
-    let hint = format!("{hint}; an admin can allow more: covey user quota bounds {owner} {option}");
+    let hint = format!("{hint}; an admin can allow more: covey user quota set {owner} {option}");
     Refusal::over_quota(message, &hint)
 }
 
@@ -161,12 +161,12 @@ impl BoundsReason {
         match self {
             Self::Jobs { owner, most } => {
                 let message = format!("`{owner}` has {} jobs, which is the maximum", most);
-                over_bounds(owner, &message, "`covey stop JOB` ends one", "--jobs N")
+                over_bounds(owner, &message, "`covey stop JOB` ends one", "jobs=N")
             }
             Self::Tasks { owner, now, most } => {
                 let message =
                     format!("the jobs of `{owner}` would have {} tasks; the maximum is {}", now, most);
-                over_bounds(owner, &message, "reduce a count with `covey scale`", "--tasks N")
+                over_bounds(owner, &message, "reduce a count with `covey scale`", "tasks=N")
             }
             Self::LedgerBytes { owner, now, most } => {
                 let now = now.div_ceil(1024);
@@ -177,12 +177,12 @@ impl BoundsReason {
                     owner,
                     &message,
                     "`covey stop JOB` and `covey rm JOB` free some space",
-                    "--ledger SIZE",
+                    "ledger=SIZE",
                 )
             }
             Self::EndedJobs { owner } => {
                 let message = format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs");
-                over_bounds(owner, &message, "`covey rm JOB` deletes one", "--jobs N")
+                over_bounds(owner, &message, "`covey rm JOB` deletes one", "jobs=N")
             }
             Self::SmallerVolume { job, name, was } => {
                 let was = format_bytes(*was);
@@ -208,10 +208,10 @@ impl BoundsReason {
                 let message = format!(
                     "the volume `{name}` of {job} needs {size}, but `{owner}` may use only {most} on each node"
                 );
-                over_bounds(owner, &message, "choose a smaller `size`", "--node-disk SIZE")
+                over_bounds(owner, &message, "choose a smaller `size`", "node-disk=SIZE")
             }
             Self::TooManyOwners => {
-                Refusal::invalid(format_args!("at most {MAX_OWNERS} owners can have their own bounds"))
+                Refusal::invalid(format_args!("at most {MAX_OWNERS} owners can have their own quotas"))
             }
             Self::BadOwner { owner } => {
                 Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug()))

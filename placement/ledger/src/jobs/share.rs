@@ -22,5 +22,5 @@ pub struct Share {
 
 impl Share {
     /// The bounds that apply unless an admin sets others.
-    pub(crate) const DEFAULT_BOUNDS: Share = Share { jobs: 1_000, tasks: 200_000, ledger_bytes: 64 << 20 };
+    pub const DEFAULT_BOUNDS: Share = Share { jobs: 1_000, tasks: 200_000, ledger_bytes: 64 << 20 };
 }

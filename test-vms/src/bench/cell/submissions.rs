@@ -42,7 +42,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for kind in &KINDS {
         cell.covey("h1", &["token", "--role", "user", "--name", kind.owner])?;
-        cell.covey("h1", &["quota", "bounds", kind.owner, "--jobs", &count.to_string(), "--ledger", "1GiB"])?;
+        cell.covey("h1", &["quota", "set", kind.owner, &format!("jobs={count}"), "ledger=1GiB"])?;
         let begun = Instant::now();
         submit_all(&agents, kind, count).map_err(Error::context("submit a job"))?;
         let per_second = count as f64 / begun.elapsed().as_secs_f64();

@@ -23,7 +23,7 @@ const REQUESTS_PER_SECOND: u32 = 20;
 const ADMIN_PAUSE: Duration = Duration::from_secs(1);
 /// Lower than the defaults, which are fractions of the whole test machine or would take minutes to reach. Disk
 /// space and inodes keep their defaults.
-const BOUNDS: &str = "--node-processes 600 --node-connections 500 --node-images 24MiB --ledger 2MiB";
+const QUOTAS: &str = "node-processes=600 node-connections=500 node-images=24MiB ledger=2MiB";
 const LOG_LIMIT_MIB: usize = 8;
 
 #[testing::needs(root, tools)]
@@ -37,7 +37,7 @@ fn a_hostile_tenant_does_not_harm_a_production_service() {
     let ann = Tenant::log_in(&cell, &target, "ann");
     let eve = Tenant::log_in(&cell, &target, "eve");
     cell.run_script(&target, "covey user quota set ann production cpu=4 memory=512MiB");
-    cell.run_script(&target, &format!("covey user quota bounds eve {BOUNDS} --node-logs {LOG_LIMIT_MIB}MiB"));
+    cell.run_script(&target, &format!("covey user quota set eve {QUOTAS} node-logs={LOG_LIMIT_MIB}MiB"));
     ann.run("covey run $DATA/shop.toml --wait --timeout 90s");
     let address = cell.http_address("ann/shop");
     cell.wait("the service responds on another host", || {

@@ -22,7 +22,11 @@ pub(super) fn reached_limits(node: &NodeDiagnosis) -> impl Iterator<Item = Probl
 pub(super) fn reached_limit(reached: &ReachedLimit, node: &str) -> Problem {
     let owner = &reached.owner;
     let command = match &reached.option {
-        Some(option) => format!("covey user quota bounds {owner} {option}"),
+        Some(option) => {
+            // A node of 2.0.0 writes `--node-disk SIZE`.
+            let argument = option.trim_start_matches('-').replace(' ', "=");
+            format!("covey user quota set {owner} {argument}")
+        }
         None => format!("covey report events --about {node}"),
     };
     let means = format!("the node holds {owner} to this limit, so that enough is left for other owners");

@@ -115,8 +115,10 @@ fn tenant_limit(owner: &str, reported: &Problem) -> Found {
 /// A hint may come from a worker, and an admin will paste it into a shell or run it from the web page.
 fn is_limit_command(hint: &str) -> bool {
     let is_known =
-        hint.starts_with("covey user quota bounds ") || hint.starts_with("covey report events --about ");
-    is_known && hint.chars().all(|c| c.is_ascii_alphanumeric() || " ._-".contains(c))
+        hint.starts_with("covey user quota set ") || hint.starts_with("covey report events --about ");
+    // With a further word, the command could set the quota of a band.
+    let is_short = hint.split(' ').count() <= 6;
+    is_known && is_short && hint.chars().all(|c| c.is_ascii_alphanumeric() || " ._-=".contains(c))
 }
 
 #[cfg(test)]
@@ -125,9 +127,10 @@ mod tests {
 
     #[test]
     fn a_node_cannot_suggest_a_command_of_its_choice() {
-        assert!(is_limit_command("covey user quota bounds ann --node-disk SIZE"));
+        assert!(is_limit_command("covey user quota set ann node-disk=SIZE"));
         assert!(is_limit_command("covey report events --about n1"));
         assert!(!is_limit_command("covey node drain n1"));
-        assert!(!is_limit_command("covey user quota bounds ann; reboot"));
+        assert!(!is_limit_command("covey user quota set ann production cpu=0"));
+        assert!(!is_limit_command("covey user quota set ann; reboot"));
     }
 }

@@ -55,7 +55,7 @@ impl Containers {
                     owner,
                     "incoming connections",
                     share.ceiling,
-                    Some("--node-connections N"),
+                    Some("node-connections=N"),
                 );
             }
         }

@@ -74,7 +74,7 @@ impl Containers {
     }
 
     fn report_process_limit(&self, owner: &str, ceiling: u64) {
-        self.files.journal.tenant_limit(owner, "processes", ceiling, Some("--node-processes N"));
+        self.files.journal.tenant_limit(owner, "processes", ceiling, Some("node-processes=N"));
     }
 }
 

@@ -127,7 +127,7 @@ impl Containers {
         for (((owner, share), now), before) in shares.iter().zip(&dropped).zip(&installed.dropped) {
             if now.incoming > before.incoming {
                 let limit = format!("{} a second", share.incoming_per_second);
-                let option = Some("--node-connections N");
+                let option = Some("node-connections=N");
                 self.files.journal.tenant_limit(owner, "new incoming connections", limit, option);
             }
             if now.queries > before.queries {
@@ -142,6 +142,6 @@ impl Containers {
     }
 
     fn report_connection_limit(&self, owner: &str, tenant: &Tenant) {
-        self.files.journal.tenant_limit(owner, "connections", tenant.ceiling, Some("--node-connections N"));
+        self.files.journal.tenant_limit(owner, "connections", tenant.ceiling, Some("node-connections=N"));
     }
 }

@@ -1,4 +1,4 @@
-//! Measures what a tenant uses on this node, for `covey user quota limits`.
+//! Measures what a tenant uses on this node, for `covey user quota ls`.
 
 use std::{fs, io, path::Path};
 

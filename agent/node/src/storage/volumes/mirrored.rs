@@ -200,7 +200,7 @@ impl Volumes {
             if bytes > room {
                 let why = format!(
                     "the mirrored volumes need {}, but {owner} has only {} left on this node; lower their `size`, or ask \
-                     an admin to raise `--node-disk`",
+                     an admin to raise the quota `node-disk`",
                     format_amount(DISK, bytes),
                     format_amount(DISK, room)
                 );

@@ -326,7 +326,7 @@ impl Measured {
         let usage = &self.usage;
         let full =
             |resource, limit, option| Some(FullPool { owner: self.owner.clone(), resource, limit, option });
-        let raise = Some("--node-disk SIZE");
+        let raise = Some("node-disk=SIZE");
         if usage.wanted() < FULL_BYTES {
             full("disk space", format_amount(DISK, usage.ceiling), raise)
         } else if share.bytes < FULL_BYTES {
@@ -535,7 +535,7 @@ mod tests {
             measured.fullness(Amount { bytes: 0, inodes: 0 }).unwrap().option
         };
         assert_eq!(option(0), None);
-        assert_eq!(option(FULL_BYTES), Some("--node-disk SIZE"));
+        assert_eq!(option(FULL_BYTES), Some("node-disk=SIZE"));
     }
 
     #[test]
