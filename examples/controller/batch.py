@@ -65,7 +65,7 @@ while WORKERS in (now := jobs()):
         change("POST", f"/v1/jobs/-/{ME}/set", {"patch": {"labels": {"finished": ME}}})
         change("DELETE", f"/v1/jobs/-/{WORKERS}")
     elif now[WORKERS]["state"] in ("failed", "stopped"):
-        sys.exit(f"{WORKERS} has not succeeded; see: covey job show {WORKERS}")
+        sys.exit(f"{WORKERS} has not succeeded; see: covey show {WORKERS}")
     else:
         # A stream that ends when the batch has ended, or cannot go on.
         try:

@@ -26,7 +26,7 @@ while batch=$(list "controller=$COVEY_JOB") && ! has "$batch" '"items":[]'; do
     covey set "$COVEY_JOB" "labels.finished=$COVEY_JOB"
     covey rm "$workers"
   elif has "$batch" '"state":"failed"' || has "$batch" '"state":"stopped"'; then
-    echo "$workers has not succeeded; see: covey job show $workers" >&2
+    echo "$workers has not succeeded; see: covey show $workers" >&2
     exit 1
   else
     sleep 1

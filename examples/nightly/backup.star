@@ -1,4 +1,4 @@
-# A dump of the database `db` each night. `covey job show backup` lists the runs, `covey job trigger backup` starts one now.
+# A dump of the database `db` each night. `covey show backup` lists the runs, `covey job trigger backup` starts one now.
 
 job(
     name = "backup",

@@ -485,7 +485,7 @@ class Step2Sample(PageTest):
             self.assertNotIn("hunter2", page.content())
             self.expect_to_fit_a_phone(page)
         page.get_by_role("link", name="wiki-db/0").click()
-        expect(region(page, "Backups")).to_contain_text("covey volume store set")
+        expect(region(page, "Backups")).to_contain_text("covey volume store")
 
     def test_the_view_of_a_failing_job_says_why_and_starts_it_after_a_stop(self):
         page = self.open()

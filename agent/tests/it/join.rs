@@ -157,7 +157,7 @@ async fn whoever_may_not_in_is_told_why_and_leaves_no_trace() {
     says(refused(&unknown, "n2", None).await, &["does not know this token", "`covey cell token`"]);
     let login = JoinCredentials::Principal { secret: unknown.secret().into() };
     let answer = request_join(founder.addr, &good.cell, &Key::generate().unwrap(), login).await.unwrap();
-    says(format!("{answer:?}"), &["does not know this token", "--role user"]);
+    says(format!("{answer:?}"), &["does not know this token", "covey user add"]);
     assert_eq!(founder.ledger.state().applied, applied, "a stranger has written to the ledger");
     says(refused(&good, "n1", None).await, &["name `n1` belongs to", "--name"]);
     says(refused(&good, "n2", Some("lab")).await, &["the cell `home`, not `lab`", "--cell"]);

@@ -72,19 +72,19 @@ Setup
   version     Print the version
   completion  Set up tab completion for bash, zsh or fish
 Management commands
-  job         Manage jobs and their updates, stacks and files
+  job         Manage the updates, schedules and files of jobs
+  stack       List stacks, such as those of Compose files
   task        List tasks, copy their files, and forward their ports
   node        List, label, drain and remove nodes
   cell        Check, configure, back up and upgrade the cell; create tokens
   image       Load, pull and remove images
   volume      List, back up, restore and move volumes
   secret      Set, list and delete secrets
-  user        Manage users and their rights and quotas
+  user        Add users, and manage their rights and quotas
   report      Show events, resource usage and forecasts
 
 Global options: -c CONTEXT, --json, --node HOST:PORT, --socket PATH
-`covey COMMAND --help` describes a command, with examples.
-Exit codes: 0 success, 1 failure, 2 invalid arguments.
+`covey COMMAND --help` has examples. Exit codes: 0 success, 1 failure, 2 usage.
 ";
 
 /// Services and batch jobs in containers on a cluster of machines.
@@ -193,11 +193,14 @@ pub(crate) enum Verb {
         /// Your shell
         shell: completion::Shell,
     },
-    /// Manage jobs and their updates, stacks and files
-    #[command(subcommand, after_help = "Examples:\n  covey job show web\n  covey job history web")]
+    /// Manage the updates, schedules and files of jobs
+    #[command(subcommand, after_help = "Examples:\n  covey job history web\n  covey job render compose.yaml")]
     Job(nouns::Job),
-    /// List and show tasks, copy their files, and forward their ports
-    #[command(subcommand, after_help = "Examples:\n  covey task ls web\n  covey task show web/0")]
+    /// List stacks; everyday commands such as `covey stop` and `covey rm` accept their names
+    #[command(subcommand, after_help = "Example: covey stack ls")]
+    Stack(jobs::stack::Stack),
+    /// List tasks, copy their files, and forward their ports
+    #[command(subcommand, after_help = "Examples:\n  covey task ls web\n  covey task cp web/0:/tmp .")]
     Task(nouns::Task),
     /// List, label, drain and remove nodes
     #[command(subcommand, after_help = "Examples:\n  covey node ls\n  covey node drain n2")]
@@ -214,8 +217,8 @@ pub(crate) enum Verb {
     /// Set, list and delete the secrets that jobs use
     #[command(subcommand, after_help = "Example: covey secret set db-password < password.txt")]
     Secret(secrets::Secret),
-    /// Manage users and their rights and quotas
-    #[command(subcommand, after_help = "Examples:\n  covey user ls\n  covey user show ann")]
+    /// Add users, and manage their rights and quotas
+    #[command(subcommand, after_help = "Examples:\n  covey user add ann\n  covey user ls")]
     User(nouns::User),
     /// Show events, resource usage and forecasts
     #[command(subcommand, after_help = "Examples:\n  covey report events web\n  covey report top")]

@@ -34,6 +34,7 @@ use self::{
 use crate::{
     args::{
         self, Cli, Global, Verb,
+        jobs::stack::Stack,
         nouns::{Cell, Job, Node, Report, Task, User},
     },
     context::{LOCAL, endpoint::Endpoint},
@@ -84,8 +85,8 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
             node,
             out,
         ))?,
-        Verb::Cell(Cell::Context(args::cell::Context::Ls)) => context::list(out),
-        Verb::Cell(Cell::Context(args::cell::Context::Use { name })) => context::select(&name, out),
+        Verb::Cell(Cell::Context { name: None }) => context::list(out),
+        Verb::Cell(Cell::Context { name: Some(name) }) => context::select(&name, out),
         verb => {
             let session = connect(given, node.as_deref(), chosen, out.is_json())?;
             let before = session.endpoint.nodes();
@@ -200,6 +201,7 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Secret(args) => secrets::secret(args, session).await,
         Verb::Ui(args) => ui::ui(args, session).await,
         Verb::Job(verb) => request_job(verb, session).await,
+        Verb::Stack(Stack::Ls) => stack::list(session).await,
         Verb::Task(verb) => request_task(verb, session).await,
         Verb::Node(verb) => request_node(verb, session).await,
         Verb::Cell(verb) => request_cell(verb, session).await,
@@ -240,6 +242,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Secret(args) => secrets::describe(args),
         Verb::Volume(args) => volumes::describe(args),
         Verb::Job(verb) => describe_job(verb),
+        Verb::Stack(Stack::Ls) => "list stacks".into(),
         Verb::Task(verb) => describe_task(verb),
         Verb::Node(verb) => describe_node(verb),
         Verb::Cell(verb) => describe_cell(verb),
@@ -252,14 +255,8 @@ async fn request_job(verb: Job, session: &Session) -> Result<(), Failure> {
     match verb {
         // `run` handles this: it sends no request.
         Job::Schema { .. } => Ok(()),
-        Job::Ls { args } => show::ps(args, session).await,
-        Job::Remove { args } => change::remove(args, session).await,
         Job::Render(args) => render::render(args, session).await,
-        Job::Compose(args) => stack::convert(args, session).await,
-        Job::Stack(args::jobs::stack::Stack::Ls) => stack::list(session).await,
         Job::Endpoints(args) => events::endpoints(args, session).await,
-        Job::Show { job, toml: true, .. } => show::job_as_toml(job, session).await,
-        Job::Show { job, show_env, .. } => show::job(job, show_env, session).await,
         Job::Trigger(args) => trigger::trigger(args, session).await,
         Job::Pause(args) => update::control(args.job, UpdateVerb::Pause, session).await,
         Job::Resume(args) => settle::proceed(args, UpdateVerb::Resume, session).await,
@@ -271,15 +268,8 @@ async fn request_job(verb: Job, session: &Session) -> Result<(), Failure> {
 
 fn describe_job(verb: &Job) -> String {
     match verb {
-        Job::Ls { args } => args.action(),
-        Job::Remove { args } => args.action(),
-        Job::Render(args) => format!("render {}", args.file),
-        Job::Compose(args::jobs::stack::Compose::Convert { files, .. }) => {
-            format!("convert {}", files.join(", "))
-        }
-        Job::Stack(_) => "list stacks".into(),
+        Job::Render(args) => format!("render {}", args.files.join(", ")),
         Job::Schema { .. } => "print the schema of job files".into(),
-        Job::Show { job, .. } => format!("show job {job}"),
         Job::Trigger(args) => format!("start a run of {}", args.job),
         Job::Pause(args) => format!("pause {}", args.job),
         Job::Resume(args) => format!("resume {}", args.job),
@@ -296,7 +286,6 @@ async fn request_task(verb: Task, session: &Session) -> Result<(), Failure> {
         Task::Cp(args) => attach::cp(args, session).await,
         Task::PortForward(args) => attach::port_forward(args, session).await,
         Task::Ls(args) => show::tasks(args, session).await,
-        Task::Show { task } => show::task(task, session).await,
     }
 }
 
@@ -304,7 +293,6 @@ fn describe_task(verb: &Task) -> String {
     match verb {
         Task::Ls(args::Tasks { job: Some(job), .. }) => format!("list the tasks of {job}"),
         Task::Ls(_) => "list tasks".into(),
-        Task::Show { task } => format!("show task {task}"),
         Task::Metrics(args) => format!("show the metrics of {}", args.task),
         Task::Cp(_) => "copy files".into(),
         Task::PortForward(args) => format!("forward ports to {}", args.target),
@@ -343,7 +331,7 @@ fn describe_node(verb: &Node) -> String {
 async fn request_cell(verb: Cell, session: &Session) -> Result<(), Failure> {
     match verb {
         // `run` handles this: it sends no request.
-        Cell::Context(_) => Ok(()),
+        Cell::Context { .. } => Ok(()),
         Cell::Show => cell::cell(None, session).await,
         Cell::Alert(args) => alerts::alert(args, session).await,
         Cell::Snapshot(args) => backups::snapshot(args, session).await,
@@ -375,13 +363,13 @@ fn describe_cell(verb: &Cell) -> String {
         Cell::Ca => "print the root certificate".into(),
         Cell::Doctor => "check the cell".into(),
         Cell::Token(args) => token::describe(args).into(),
-        Cell::Context(verb) => context::describe(verb),
+        Cell::Context { name: None } => "list contexts".into(),
+        Cell::Context { name: Some(name) } => format!("select context {name}"),
     }
 }
 
 async fn request_user(verb: User, session: &Session) -> Result<(), Failure> {
     match verb {
-        User::Show { name } => details::user(&name, session).await,
         User::Grant(args) => access::grant(args, session).await,
         User::Manage(verb) => access::user(verb, session).await,
         User::Quota(verb) => quota::quota(verb, session).await,
@@ -390,9 +378,7 @@ async fn request_user(verb: User, session: &Session) -> Result<(), Failure> {
 
 fn describe_user(verb: &User) -> String {
     match verb {
-        User::Show { name } => format!("show user {name}"),
-        User::Grant(args::cell::Grant { user: Some(user), .. }) => format!("change the rights of {user}"),
-        User::Grant(_) => "list users and their rights".into(),
+        User::Grant(args) => format!("change the rights of {}", args.user),
         User::Manage(verb) => access::describe_user(verb),
         User::Quota(verb) => quota::describe(verb),
     }
@@ -403,7 +389,7 @@ async fn request_report(verb: Report, session: &Session) -> Result<(), Failure> 
         Report::Events(args) => events::events(args, session).await,
         Report::Sql(args) => show::sql(args, session).await,
         Report::Export(args) => export::export(args, session).await,
-        Report::Whatif { snapshot, change } => whatif::whatif(change, snapshot, session).await,
+        Report::Whatif(args) => whatif::whatif(args, session).await,
         Report::Usage(args) => show::usage(&args, session).await,
         Report::Advise(args) => advise::advise(args, session).await,
         Report::Top(args) => top::top(&args, session).await,
@@ -413,7 +399,7 @@ async fn request_report(verb: Report, session: &Session) -> Result<(), Failure> 
 
 fn describe_report(verb: &Report) -> String {
     match verb {
-        Report::Whatif { .. } => "show what would happen".into(),
+        Report::Whatif(_) => "show what would happen".into(),
         Report::Events(_) => "list events".into(),
         Report::Sql(_) => "run the statement".into(),
         Report::Export(_) => "export the history".into(),

@@ -24,7 +24,7 @@ use crate::{
 const NO_AGENT_HINT: &str =
     "log in to a cell with `covey login`, or set one up with `covey init`, `covey join` or `covey dev`";
 const NO_NODE_HINT: &str =
-    "check the addresses with `covey cell context ls`, or name another node with --node HOST:PORT";
+    "check the addresses with `covey cell context`, or name another node with --node HOST:PORT";
 const LOST_HINT: &str = "read the agent's log; repeat the command once the agent runs again";
 
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +139,7 @@ impl Failure {
     /// Returns the error for a command that works only on the node itself, but would have been sent to
     /// another machine.
     pub(crate) fn local_only(message: &str) -> Self {
-        let hint = "run the command on the node itself, after `covey cell context use local`";
+        let hint = "run the command on the node itself, after `covey cell context local`";
         Failure::new(ErrorCode::Invalid, message, Some(hint))
     }
 

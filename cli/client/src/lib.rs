@@ -36,7 +36,6 @@ use std::{ffi::OsString, io::Write as _, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _};
 use jobtext::printable;
-use model::error::ErrorCode;
 
 use crate::{
     args::Cli,
@@ -61,8 +60,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static d
     if let Some(runtime) = runtime {
         runtime::set(runtime);
     }
-    let typed: Vec<OsString> = args.into_iter().collect();
-    let args = args::short_forms::expand(typed.clone());
+    let args = args::short_forms::expand(args);
     if let [_, verb, line @ ..] = args.as_slice()
         && verb == commands::completion::VERB
     {
@@ -110,11 +108,6 @@ pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static d
             report(&out, &action, result, failed)
         }
         Err(why) => {
-            if why.exit_code() != 0
-                && let Some(code) = show_job_named_like_subcommand(&typed)
-            {
-                return code;
-            }
             let why = args::suggestions::improve(why, &args);
             let code = why.exit_code();
             // Printing fails only if nobody is reading the output any more.
@@ -126,20 +119,6 @@ pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static d
             }
             u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from)
         }
-    }
-}
-
-/// Keeps `covey job history` working for a job that is named `history`. Returns `None` if there is no such job, so
-/// that a user who has forgotten an argument gets the usage error.
-fn show_job_named_like_subcommand(typed: &[OsString]) -> Option<ExitCode> {
-    let line = args::short_forms::subcommand_as_job(typed)?;
-    let mut matches = Cli::command().try_get_matches_from(line).ok()?;
-    let cli = Cli::from_arg_matches_mut(&mut matches).ok()?;
-    let out = Output::new(cli.global.json);
-    let action = commands::describe(&cli.verb);
-    match commands::run(cli, &out) {
-        Err(why) if matches!(why.refusal().code, ErrorCode::NotFound | ErrorCode::NoAgent) => None,
-        result => Some(report(&out, &action, result, 1)),
     }
 }
 

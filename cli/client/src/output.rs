@@ -44,8 +44,8 @@ pub(crate) use self::{
         user::{granted, login_removed, token_removed, tokens, user_removed, users},
     },
     backups::{
-        backed_up, backups, missing_images, restore_plan, snapshot, snapshot_stored, store, taken,
-        volumes_moved, volumes_restored,
+        backed_up, backups, missing_images, restore_plan, snapshot_stored, store, volumes_moved,
+        volumes_restored,
     },
     cell::{
         cell,

@@ -169,13 +169,13 @@ const CALLS: &str = r#"
 
 /// Name, role, and what is done after the login. Root uses the node's socket.
 const USERS: [(&str, &str, &[&str]); 8] = [
-    ("ann", "user", &["grant"]),
-    ("eve", "user", &["grant"]),
+    ("ann", "user", &["user", "ls"]),
+    ("eve", "user", &["user", "ls"]),
     ("other-team", "user", &["grant", "other-team", "jobs:an"]),
     ("team", "user", &["grant", "team", "jobs:ann"]),
     ("reader", "user", &["grant", "reader", "read.jobs"]),
     ("operator", "user", &["grant", "operator", "admin.jobs"]),
-    ("admin", "admin", &["grant"]),
+    ("admin", "admin", &["user", "ls"]),
     ("removed", "admin", &["user", "rm", "removed"]),
 ];
 

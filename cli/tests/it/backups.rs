@@ -171,7 +171,10 @@ fn schedules_make_copies_and_doctor_reports_a_store_that_is_full() {
         ["backed_up", "snapshot_saved"].iter().all(|kind| ok(&node, "events").contains(kind))
     });
     ok(&node, "snapshot schedule never");
-    assert!(ok(&node, "snapshot show --stored").contains("root") && !ids("snapshot ls").is_empty());
+    assert!(
+        ok(&node, "snapshot restore --stored --without-secrets --dry-run").contains("snapshot of the cell")
+    );
+    assert!(!ids("snapshot ls").is_empty());
 
     // This file does not fit into the store. It is small, because a debug build backs up data slowly.
     ok(&node, "exec db/0 -- /busybox dd if=/dev/urandom of=/data/.large bs=1M count=3");
@@ -373,7 +376,6 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     assert!(ok(&old, &format!("snapshot save {file}")).contains("secrets that are left out: 1"));
     ok(&old, &format!("snapshot save {file} --password-file {password}"));
     ok(&old, "snapshot save --stored");
-    assert_eq!(document(&new, &format!("snapshot show {file}"))["sealed_to"], "passphrase");
 
     new.run_job(&SINGLETON.replace("\"one\"", "\"other\"").replace("secrets", "#"));
     let restore = format!("snapshot restore {file} --password-file {password}");

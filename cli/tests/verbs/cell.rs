@@ -94,8 +94,7 @@ USER  ROLE   SINCE                 LOGINS        RIGHTS
 ann   user   2026-01-01T00:00:00Z  3f9a2c0b11d4  admin.jobs
 boss  admin  2026-01-01T00:00:00Z  -             all
 ";
-    assert_eq!(fake.covey(&["grant"]).out, table);
-    assert!(!fake.covey(&["grant", "ann"]).out.contains("boss"));
+    assert_eq!(fake.covey(&["user", "ls"]).out, table);
 }
 
 #[test]

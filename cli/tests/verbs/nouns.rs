@@ -1,10 +1,9 @@
-//! `show` below the nouns, `version`, and completion.
+//! `node show`, `version`, and completion.
 
 use api::{Call, calls::JobsCall};
-use model::error::ErrorCode;
 use serde_json::{Value, json};
 
-use super::fake_agent::{FakeAgent, end, item, refuse};
+use super::fake_agent::{FakeAgent, end, item};
 
 /// An agent that responds to every request with a list of `items`.
 fn listing(items: Value) -> FakeAgent {
@@ -13,27 +12,25 @@ fn listing(items: Value) -> FakeAgent {
 
 #[test]
 fn show_picks_one_item_and_suggests_only_close_names() {
-    let wanted = json!({"owner": "root", "name": "alpha", "reference": "alpha:latest", "new": 1});
-    let fake = listing(json!([{"owner": "root", "name": "beta", "reference": "beta:1"}, wanted]));
-    for noun in ["node", "image", "secret", "user"] {
-        assert_eq!(fake.covey(&[noun, "show", "alpha", "--json"]).json(), wanted, "{noun}");
-        let shown = fake.covey(&[noun, "show", "alpha"]);
-        assert!(shown.out.contains("alpha") && !shown.out.contains("beta"), "{shown:?}");
-        let close = fake.covey(&[noun, "show", "alpah"]);
-        assert!(close.code == Some(1) && close.err.contains("did you mean"), "{close:?}");
-        let far = fake.covey(&[noun, "show", "other"]);
-        assert!(far.code == Some(1) && !far.err.contains("did you mean"), "{far:?}");
-    }
+    let wanted = json!({"name": "alpha", "new": 1});
+    let fake = listing(json!([{"name": "beta"}, wanted]));
+    assert_eq!(fake.covey(&["node", "show", "alpha", "--json"]).json(), wanted);
+    let shown = fake.covey(&["node", "show", "alpha"]);
+    assert!(shown.out.contains("alpha") && !shown.out.contains("beta"), "{shown:?}");
+    let close = fake.covey(&["node", "show", "alpah"]);
+    assert!(close.code == Some(1) && close.err.contains("did you mean"), "{close:?}");
+    let far = fake.covey(&["node", "show", "other"]);
+    assert!(far.code == Some(1) && !far.err.contains("did you mean"), "{far:?}");
 }
 
 #[test]
-fn volumes_are_shown_by_task_or_by_name() {
-    let volume =
-        json!({"owner": "root", "job": "db", "index": 0, "names": ["data"], "bytes": 1, "node": "n1"});
-    let fake = listing(json!([volume]));
-    assert!(fake.covey(&["volume", "show", "db/0"]).out.contains("volumes   data\n"));
-    assert_eq!(fake.covey(&["volume", "show", "root/db/0/data", "--json"]).json()["items"][0], volume);
-    assert_eq!(fake.covey(&["volume", "show", "ann/db/0"]).code, Some(1));
+fn adding_a_user_prints_a_login_command_with_a_live_node() {
+    let fake = listing(json!([
+        {"name": "n1", "addr": "10.0.0.1:7411", "state": "gone"},
+        {"name": "n2", "addr": "10.0.0.2:7411", "state": "alive"},
+    ]));
+    let done = fake.covey(&["user", "add", "ann"]);
+    assert!(done.out.starts_with("covey login --node 10.0.0.2:7411 --token "), "{done:?}");
 }
 
 #[test]
@@ -65,22 +62,6 @@ fn version_and_completion_need_no_agent() {
     assert_eq!(fake.covey(&["__complete", "covey", "ini"]).out, "init\n");
     let done = fake.covey(&["__complete", "covey", "--socket", "/nonexistent", "logs", ""]);
     assert!(done.code == Some(0) && done.out.is_empty() && done.err.is_empty(), "{done:?}");
-}
-
-#[test]
-fn a_job_that_is_named_like_a_subcommand_is_shown_in_place_of_a_usage_error() {
-    let fake = FakeAgent::new(|_, call| match call {
-        Call::Jobs(JobsCall::ShowJob(show)) if show.job.name != "pause" => {
-            vec![item(json!({"name": show.job.name})), end()]
-        }
-        _ => vec![refuse(ErrorCode::NotFound, "no such job", None)],
-    });
-    for name in ["history", "render", "stack"] {
-        assert_eq!(fake.covey(&["job", name, "--json"]).json()["name"], name);
-    }
-    assert_eq!(fake.covey(&["job", "pause"]).code, Some(2));
-    assert_eq!(fake.covey(&["history"]).code, Some(2));
-    assert!(fake.covey(&["job", "history", "--help"]).out.contains("versions"));
 }
 
 #[test]

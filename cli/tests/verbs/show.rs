@@ -185,9 +185,9 @@ fn unexpected_documents_do_not_crash_the_client() {
 #[test]
 fn invalid_arguments_exit_with_2_and_the_valid_form() {
     let fake = FakeAgent::new(|_, _| panic!("asked"));
-    let cases: [(&[&str], &str); 16] = [
-        (&["task", "web"], "JOB/INDEX, for example web/0"),
-        (&["job", "web/0"], "a job has the form NAME or OWNER/NAME"),
+    let cases: [(&[&str], &str); 15] = [
+        (&["task", "metrics", "web"], "JOB/INDEX, for example web/0"),
+        (&["job", "history", "web/0"], "a job has the form NAME or OWNER/NAME"),
         (&["logs", "Web/0"], "is not a valid name"),
         (&["scale", "web", "many"], "must be a whole number, 0 or more"),
         (&["scale", "web", "-1"], "must be a whole number, 0 or more"),
@@ -197,7 +197,6 @@ fn invalid_arguments_exit_with_2_and_the_valid_form() {
         (&["events", "--since", "tomorrow"], "an age such as"),
         (&["usage", "--by", "color"], "must be band, owner, job, node or task"),
         (&["advise", "--risk", "some"], "low, normal, high"),
-        (&["top", "--interval", "1ms"], "from 200ms"),
         (&["top", "-n", "0"], "must be a number of updates, 1 or more"),
         (&["top", "-n", "-1"], "must be a number of updates, 1 or more"),
         (&["logs", "--tail", "-1", "web/0"], "must be a whole number, 0 or more"),
@@ -210,7 +209,7 @@ fn invalid_arguments_exit_with_2_and_the_valid_form() {
             "{args:?}: {done:?}"
         );
     }
-    let done = fake.covey(&["task", "web", "--json"]);
+    let done = fake.covey(&["task", "metrics", "web", "--json"]);
     assert_eq!((done.code, &done.json()["error"]["code"]), (Some(2), &json!("invalid")));
 }
 
@@ -232,7 +231,7 @@ fn a_mistyped_verb_never_leads_to_one_that_stops_or_deletes() {
     let fake = FakeAgent::new(|_, _| panic!("asked"));
     let said = |args: &[&str]| fake.covey(args).err;
     assert!(said(&["job5"]).contains("'ps'"), "{}", said(&["job5"]));
-    assert!(said(&["user", "add", "ann"]).contains("try 'covey cell token --role user"));
+    assert!(said(&["user", "create", "ann"]).contains("try 'covey user add NAME'"));
     assert!(said(&["backup"]).contains("try 'covey volume backup JOB/INDEX', or for jobs"));
     assert!(said(&["cordon", "h1"]).contains("try 'covey node drain NODE'"));
     assert!(said(&["node", "h1"]).contains("'covey node show h1'"));

@@ -3,7 +3,7 @@
 mod action;
 
 pub use self::action::Action;
-use crate::short_forms::full_command;
+use crate::short_forms::{full_command, new_name};
 
 /// The permission that a verb requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,11 +57,12 @@ impl Verb {
 
     /// The verb as it is written on the command line, for messages.
     pub fn command(self) -> String {
-        match self.name.split_once(' ') {
+        let command = match self.name.split_once(' ') {
             Some((first, rest)) => format!("{} {rest}", full_command(first)),
             None if ["job", "task", "cell"].contains(&self.name) => format!("{} show", self.name),
             None => full_command(self.name).to_owned(),
-        }
+        };
+        new_name(&command).map_or(command, str::to_owned)
     }
 
     /// The verb's name in the audit log.

@@ -142,7 +142,15 @@ pub fn verbs() -> Vec<Verb> {
 
 /// Who may use which verbs, for `covey user grant --help` and docs/limits.md.
 pub fn access_table() -> [(&'static str, Vec<String>); 5] {
-    let names = |need| verbs().iter().filter(|verb| verb.need() == need).map(|verb| verb.command()).collect();
+    let names = |need: Need| {
+        let mut names: Vec<String> = Vec::new();
+        for command in verbs().into_iter().filter(|verb| verb.need() == need).map(Verb::command) {
+            if !names.contains(&command) {
+                names.push(command);
+            }
+        }
+        names
+    };
     [
         ("every user", names(Need::Login)),
         ("the job's owner, jobs:OWNER, admin.jobs, read.jobs, admins", names(Need::Read)),

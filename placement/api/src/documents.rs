@@ -51,7 +51,7 @@ impl<T> Default for List<T> {
     }
 }
 
-/// A single item instead of a list, as `covey task show --json` prints it.
+/// A single item instead of a list, as `covey show --json` prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Single{T}")]
 pub struct Single<T> {

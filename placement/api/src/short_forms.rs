@@ -8,7 +8,6 @@ pub const SHORT_FORMS: &[(&str, &str)] = &[
     ("agent", "node agent"),
     ("alert", "cell alert"),
     ("audit", "report audit"),
-    ("compose", "job compose"),
     ("context", "cell context"),
     ("cp", "task cp"),
     ("doctor", "cell doctor"),
@@ -35,7 +34,6 @@ pub const SHORT_FORMS: &[(&str, &str)] = &[
     ("schema", "job schema"),
     ("snapshot", "cell snapshot"),
     ("sql", "report sql"),
-    ("stack", "job stack"),
     ("tasks", "task ls"),
     ("thaw", "cell thaw"),
     ("token", "cell token"),
@@ -46,6 +44,28 @@ pub const SHORT_FORMS: &[(&str, &str)] = &[
     ("usage", "report usage"),
     ("whatif", "report whatif"),
 ];
+
+/// Commands that were renamed or merged into another one, each with the command that replaces it.
+pub const RENAMED: &[(&str, &str)] = &[
+    ("cell context ls", "cell context"),
+    ("cell context use", "cell context"),
+    ("compose convert", "job render"),
+    ("job compose convert", "job render"),
+    ("job ls", "ps"),
+    ("job rm", "rm"),
+    ("job show", "show"),
+    ("job stack", "stack"),
+    ("task show", "show"),
+    ("user quota capacity", "user quota ls"),
+    ("volume store rm", "volume store --forget"),
+    ("volume store set", "volume store"),
+    ("volume store show", "volume store"),
+];
+
+/// Returns the command that replaces `command`, or `None` if it was not renamed.
+pub fn new_name(command: &str) -> Option<&'static str> {
+    RENAMED.iter().find(|(old, _)| *old == command).map(|(_, new)| *new)
+}
 
 /// Returns the command that `verb` stands for, or `verb` itself if it is not a short form.
 pub fn full_command(verb: &str) -> &str {

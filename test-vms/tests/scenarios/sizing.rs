@@ -43,7 +43,7 @@ impl<'a> Server<'a> {
         assert!(response.contains("MiB kept"), "{}: {response}", self.job);
     }
 
-    /// Waits until `covey task show` shows something that satisfies `is_right`, and returns that.
+    /// Waits until `covey show` shows something that satisfies `is_right`, and returns that.
     fn wait(&self, what: &str, is_right: impl Fn(&Value) -> bool) -> Value {
         let name = format!("{}/{}", self.job, self.task.index);
         self.cell.wait(&format!("{name}: {what}"), || {
@@ -52,7 +52,7 @@ impl<'a> Server<'a> {
         })
     }
 
-    /// Waits until the task requests more memory than `bytes`, and returns what `covey task show` shows.
+    /// Waits until the task requests more memory than `bytes`, and returns what `covey show` shows.
     fn wait_request_above(&self, bytes: u64) -> Value {
         self.wait(&format!("the request exceeds {} MiB", bytes / MIB), |task| memory(task, "request") > bytes)
     }

@@ -24,7 +24,7 @@ const ANN: &str = "ann@h1";
 /// In this order, the members of etcd are restored on different nodes.
 const TASKS_WITH_VOLUMES: [&str; 5] = ["etcd/0", "etcd/1", "etcd/2", "notes-db/0", "notes-cache/0"];
 const OVERRIDE: &str = include_str!("files/compose.override.yaml");
-const SET_STORE: &str = "covey volume store set $PWD/backups --password-file password";
+const SET_STORE: &str = "covey volume store $PWD/backups --password-file password";
 const NEXT_VERSION: &str = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".99.0");
 /// How long the clients are exposed to a state that the story could end at once, such as a full disk.
 const EXPOSURE: Duration = Duration::from_secs(10);

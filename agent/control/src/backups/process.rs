@@ -120,7 +120,7 @@ pub(super) async fn run(
         ),
         Fault::Settings => (
             ErrorCode::Invalid,
-            Some("a directory must exist on all nodes; `covey volume store set --help` has the details"),
+            Some("a directory must exist on all nodes; `covey volume store --help` has the details"),
         ),
         Fault::NoBackup => (
             ErrorCode::NotFound,

@@ -10,7 +10,7 @@ use wire::backups::{BackupRequest, BackupResponse};
 use super::{Backups, ask_authority, detached, process, unexpected};
 use crate::errors::failed;
 
-const SET_HINT: &str = "an admin sets one: covey volume store set URL --password-file FILE";
+const SET_HINT: &str = "an admin sets one: covey volume store URL --password-file FILE";
 
 /// Returns the store as the ledger has it, or `not_found` if the cell has none.
 pub fn stored(cell: &Cell) -> Result<BackupStore, Refusal> {

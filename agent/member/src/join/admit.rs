@@ -216,8 +216,8 @@ async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refu
         && ledger.is_up_to_date()
         && !ledger.state().tokens.contains_key(token_hash)
     {
-        let options = if matches!(command, Command::Login { .. }) { " --role user --name NAME" } else { "" };
-        let hint = format!("`covey cell token{options}` on a member prints a new one");
+        let verb = if matches!(command, Command::Login { .. }) { "user add NAME" } else { "cell token" };
+        let hint = format!("`covey {verb}` on a member prints a new one");
         return Err(Refusal::new(ErrorCode::Denied, "the cell does not know this token", Some(&hint)));
     }
     let entry = Entry::new(None, clock::now().wall_ms, command);

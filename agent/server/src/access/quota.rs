@@ -95,9 +95,8 @@ pub(super) fn check_owner(ledger: &Ledger, owner: &str) -> Result<(), Refusal> {
     if is_known {
         return Ok(());
     }
-    let hint = format!(
-        "create a user with `covey cell token --role user --name {owner}`, or a team with `covey user grant USER {team}`"
-    );
+    let hint =
+        format!("create a user with `covey user add {owner}`, or a team with `covey user grant USER {team}`");
     Err(Refusal::not_found(format_args!("this cell has no user or team `{owner}`"), &hint))
 }
 

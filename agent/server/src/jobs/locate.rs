@@ -12,7 +12,7 @@ use crate::request::{context::Context, gather};
 /// The known state of one index of a job.
 pub(crate) struct Located {
     pub(crate) task: TaskKey,
-    /// The task as `covey task show` shows it, or `None` if the job has no such index.
+    /// The task as `covey show` shows it, or `None` if the job has no such index.
     pub(crate) row: Option<Task>,
     /// The current or last node of the task, if it is known.
     pub(crate) node: Option<NodeId>,

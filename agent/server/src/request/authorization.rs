@@ -31,8 +31,7 @@ const MAX_LEDGER_DELAY: Duration = Duration::from_secs(1);
 const MAX_JOB_DELAY: Duration = Duration::from_secs(3);
 /// How often an open request is checked while the ledger is idle, because an API token expires without an entry.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-const LOGIN_HINT: &str =
-    "log in again with a new token: `covey cell token --role user --name NAME` on a member";
+const LOGIN_HINT: &str = "log in again with a new token: `covey user add NAME` on a member";
 
 /// The access checks for a request, on the node that received it from the client.
 pub(crate) struct Access<'a> {

@@ -287,7 +287,7 @@ fn node_of_running_task(about: &TaskName, Located { row, node, .. }: Located) ->
     }
 }
 
-/// The refusal for a task that does not run, with the state that `covey task show` shows.
+/// The refusal for a task that does not run, with the state that `covey show` shows.
 fn not_running(about: &TaskName, task: &Task) -> Refusal {
     let TaskName { job, index } = about;
     let mut message = format!("{job}/{index} does not run: it is {}", task.state);

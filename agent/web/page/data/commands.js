@@ -163,7 +163,7 @@ export function refusal({ owner }) {
   if (owner === session.user) return null;
   const user = ownUser();
   if (user?.role !== 'user') return null;
-  if (!owner) return 'This needs the role admin. An admin gives it: covey cell token --role admin';
+  if (!owner) return 'This needs the role admin. An admin gives it: covey user add NAME --admin';
   const right = `jobs:${owner}`;
   if (user.grants.includes(right) || user.grants.includes('admin.jobs')) return null;
   return `This needs the right ${right}. An admin gives it: ${covey('user', 'grant', user.name, right)}`;

@@ -40,8 +40,8 @@ export function usersView() {
     heading: 'Users',
     lead: 'A quota limits what the tasks of an owner may request in a band.',
     list: { data, error: users.error ?? quotas.error },
-    empty: 'Nobody has logged in yet. A token invites a user.',
-    example: 'covey cell token --role user --name ann',
+    empty: 'Nobody has logged in yet. Add a user to get a login command.',
+    example: 'covey user add ann',
     heads: ['User', 'Role', 'Grants', 'Quota'],
     key: user => user.name,
     cells: user => [

@@ -14,6 +14,20 @@ use crate::args::{
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum User {
+    /// Add a user, and print the command with which they log in
+    ///
+    /// Send the command privately: anybody who has its token can log in under this name, once. A user may change their own
+    /// jobs, and an admin may change everything. Repeat the command to let an existing user log in again.
+    #[command(after_help = "Examples:\n  covey user add ann\n  covey user add bob --admin")]
+    #[command(args = effect_options())]
+    Add {
+        /// Name of the user
+        #[arg(value_name = "NAME", value_parser = super::cell::parse_user_name)]
+        name: String,
+        /// Make the user an admin
+        #[arg(long)]
+        admin: bool,
+    },
     /// List the users and admins who have logged in, and their rights
     #[command(after_help = "Example: covey user ls")]
     Ls,

@@ -22,11 +22,6 @@ pub(crate) enum Snapshot {
     )]
     #[command(args = effect_options())]
     Save(Save),
-    /// Describe a snapshot and verify its checksum
-    #[command(
-        after_help = "Examples:\n  covey cell snapshot show cell.json\n  covey cell snapshot show --stored"
-    )]
-    Show(Source),
     /// Restore the jobs, settings, quotas, rights and secrets from a snapshot
     ///
     /// The command shows what it will start, change and stop, and asks for confirmation. Jobs that match the

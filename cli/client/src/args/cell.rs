@@ -15,22 +15,20 @@ use crate::args::{
     values::{names::LabelChange, times::DurationArg},
 };
 
-/// Create a token for joining nodes, for the login of a user, or for CI
+/// Create a token for joining nodes, or for CI
 ///
 /// Prints only the token on stdout. The cell stores only a hash, so the token cannot be shown again. Anybody
 /// who has the token can use it until it expires or is used up.
 ///
-/// A node joins with `covey join HOST --token …`, and a user logs in with `covey login`. A `user` may change
-/// their own jobs, and an `admin` may change everything. A `worker` is a less trusted node: it gets only what
-/// its own tasks need, and never votes.
+/// A node joins with `covey join HOST --token …`. A `worker` is a less trusted node: it gets only what its own tasks need,
+/// and never votes. To let a person log in, use `covey user add`.
 ///
 /// An `api` token lets a program change the jobs of one owner or stack, until the token expires or you revoke it.
 /// The program needs no login: it sets `COVEY_TOKEN` to the token, and `COVEY_SERVER` to the address of a node.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey cell token > token                      then on the machine that joins:\n  \
-                  covey join n1 --token @token\n  covey cell token --role user --name ann       then as ann:\n  \
-                  covey login --node n1:7411 --token TOKEN\n  covey cell token --role api --name ci --stack shop\n  \
+                  covey join n1 --token @token\n  covey cell token --role api --name ci --stack shop\n  \
                   covey cell token ls                           tokens that can still be used",
     args_conflicts_with_subcommands = true
 )]
@@ -38,12 +36,12 @@ pub(crate) struct Token {
     #[command(subcommand)]
     pub(crate) verb: Option<TokenVerb>,
     /// Role that the token gives
-    #[arg(long, value_name = "node|worker|user|admin|api", default_value = "node", value_parser = parse_role)]
+    #[arg(long, value_name = "node|worker|api", default_value = "node", value_parser = parse_role)]
     pub(crate) role: TokenRole,
-    /// Name of the user, admin or API token; required for these roles
+    /// Name of an API token
     #[arg(long, value_name = "NAME", required_if_eq_any = [("role", "user"), ("role", "admin"), ("role", "api")], value_parser = parse_user_name)]
     pub(crate) name: Option<String>,
-    /// Time until the token expires; by default, a login token lasts 24h and an API token 365d
+    /// Time until the token expires; by default, an API token lasts 365d
     #[arg(
         long,
         value_name = "DURATION",
@@ -54,7 +52,7 @@ pub(crate) struct Token {
         default_value_if("role", "admin", "24h")
     )]
     pub(crate) ttl: DurationArg,
-    /// Number of uses, 1 to 10000 [default: 100 nodes, or 1 login]
+    /// Number of uses, 1 to 10000 [default: 100]
     #[arg(long, value_name = "N", value_parser = parse_uses, allow_negative_numbers = true)]
     pub(crate) uses: Option<u32>,
     /// A token that may only read /metrics of all agents, for Prometheus; it lasts a year by default
@@ -74,7 +72,7 @@ pub(crate) struct Token {
 /// The value of `--role`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum TokenRole {
-    /// The token admits a node or a user with this role.
+    /// The token admits a node with this role. `user` and `admin` remain for scripts that predate `covey user add`.
     Member(Role),
     Api,
 }
@@ -100,9 +98,9 @@ impl Token {
 /// The context is named after the cell, unless you choose a name with -c.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey cell token --role user --name ann           as root on a node: create the token\n  covey \
-                  login --node n1:7411 --token @token            on this machine: log in\n  covey cell context use local                      \
-                  use this machine's agent again"
+    after_help = "Examples:\n  covey user add ann                           as an admin: print the login command\n  \
+                  covey login --node n1:7411 --token @token    on this machine: log in\n  \
+                  covey cell context local                     use this machine's agent again"
 )]
 pub(crate) struct Login {
     /// Login token, or @FILE to read it from a file [default: $COVEY_TOKEN]
@@ -119,20 +117,6 @@ pub(crate) fn parse_context_name(text: &str) -> Result<String, String> {
     } else {
         Err("must be a lower-case letter, then lower-case letters, digits and -, and not `local`".into())
     }
-}
-
-#[derive(Debug, Subcommand)]
-#[command(defer = true)]
-pub(crate) enum Context {
-    /// List the cells that you have logged in to
-    #[command(after_help = "Example: covey cell context ls")]
-    Ls,
-    /// Select the cell that commands go to; `local` is this machine's agent
-    #[command(after_help = "Examples:\n  covey cell context use lab\n  covey cell context use local")]
-    Use {
-        /// Name of the context, as `covey cell context ls` shows it
-        name: String,
-    },
 }
 
 fn parse_role(text: &str) -> Result<TokenRole, String> {
@@ -153,26 +137,26 @@ pub(super) fn parse_user_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Show the rights of users, grant or revoke them
+/// Grant or revoke rights of a user
 ///
-/// Rights are checked when a job is submitted. Admins have all rights. Without RIGHT, the command lists users and rights.
+/// Rights are checked when a job is submitted. Admins have all rights. `covey user ls` shows who has which rights.
 #[derive(Debug, Args)]
 #[command(after_help = grant_help())]
 pub(crate) struct Grant {
-    /// Name of a user that has logged in [default: list all users]
-    pub(crate) user: Option<String>,
+    /// Name of a user that has logged in
+    pub(crate) user: String,
     /// Rights to grant
-    #[arg(value_name = "RIGHT", requires = "user")]
+    #[arg(value_name = "RIGHT", required_unless_present = "revoke")]
     pub(crate) rights: Vec<String>,
     /// Right to revoke; may be repeated
-    #[arg(long, value_name = "RIGHT", requires = "user")]
+    #[arg(long, value_name = "RIGHT")]
     pub(crate) revoke: Vec<String>,
 }
 
 /// Builds the help text for `covey user grant`, with examples and the list of rights.
 fn grant_help() -> String {
     let rights: String = RIGHTS.iter().map(|(right, text)| format!("  {right:<24}{text}\n")).collect();
-    let examples = "covey user grant\n  covey user grant ann host.path:/etc/ssl kernel.cap.net_admin\n  covey user grant robot jobs:shop\n  covey \
+    let examples = "covey user grant ann host.path:/etc/ssl kernel.cap.net_admin\n  covey user grant robot jobs:shop\n  covey \
                     user grant ann --revoke admin.jobs";
     let mut verbs = String::new();
     for (who, names) in api::calls::access_table() {

@@ -104,7 +104,7 @@ impl Expected {
         self.words = arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
         let placeholder = arg.get_value_names().and_then(|names| names.first());
         self.kinds = match placeholder.map_or("", |name| name.as_str()) {
-            "JOB" | "JOB|FILE" => &[Kind::Job],
+            "JOB" => &[Kind::Job],
             "JOB[/INDEX]" => &[Kind::Job, Kind::Task],
             "STACK" => &[Kind::Stack],
             "NAME" if is_target => &[Kind::Job, Kind::Stack, Kind::Task],

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use crate::args::{jobs::wait_options::effect_options, values::times::DurationArg};
+use crate::args::jobs::wait_options::effect_options;
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
@@ -77,25 +77,15 @@ pub(crate) enum Image {
     /// List images and the nodes that have them
     #[command(after_help = "Example: covey image ls")]
     Ls,
-    /// Show an image's digest and size, and the nodes that have it
-    #[command(after_help = "Example: covey image show app:1")]
-    Show {
-        /// Name of the image
-        #[arg(value_name = "REF")]
-        reference: String,
-    },
     /// Remove unused images from all nodes
     ///
     /// An image is in use while a job names it, a task runs from it, or it is being transferred. Nodes also
     /// remove unused images automatically after seven days, and remove the least recently used ones when the
     /// disk is more than 85 % full (see `collect` in the agent's configuration). An image that was loaded
     /// from a file cannot be pulled again, so only --loaded or `covey image rm` removes it.
-    #[command(after_help = "Examples:\n  covey image prune\n  covey image prune --older-than 24h")]
+    #[command(after_help = "Example: covey image prune")]
     #[command(args = effect_options())]
     Prune {
-        /// Only images unused for at least this long
-        #[arg(long, value_name = "DURATION", default_value = "0s")]
-        older_than: DurationArg,
         /// Also remove unused images that were loaded from files or built by `covey run`
         #[arg(long)]
         loaded: bool,

@@ -1,45 +1,20 @@
 //! The commands below the nouns `job`, `task`, `node`, `cell`, `user` and `report`.
 
-use std::path::PathBuf;
-
-use api::JobName;
 use clap::Subcommand;
 
 use super::{
     Agent, Endpoints, Events, Render, Tasks, Upgrade, Wide, access, backups,
     cell::{self, freeze, recovery},
-    jobs::{select::Rm, show::Ps, stack, update, wait::Proceed},
+    jobs::{update, wait::Proceed},
     nodes::install::Invite,
     observe::{alerts, sql, usage, whatif},
     tasks::attach,
 };
-use crate::args::{jobs::wait_options::effect_options, values::names::TaskName};
+use crate::args::jobs::wait_options::effect_options;
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Job {
-    Ls {
-        #[command(flatten)]
-        args: Ps,
-    },
-    /// Show a job: state, versions and tasks
-    #[command(after_help = "Examples:\n  covey job show web\n  covey job show web --show-env")]
-    Show {
-        /// NAME or OWNER/NAME
-        #[arg(value_name = "JOB", value_parser = crate::args::values::names::parse_job)]
-        job: JobName,
-        /// Print only the job file, which `covey run` accepts. It includes the values of environment variables
-        #[arg(long)]
-        toml: bool,
-        /// Show the environment variables with their values
-        #[arg(long)]
-        show_env: bool,
-    },
-    #[command(name = "rm")]
-    Remove {
-        #[command(flatten)]
-        args: Rm,
-    },
     /// List a job's versions with their author, time, changes and outcome
     #[command(after_help = "Example: covey job history web")]
     History(update::OfJob),
@@ -61,12 +36,6 @@ pub(crate) enum Job {
     Abort(Proceed),
     Trigger(update::Trigger),
     Endpoints(Endpoints),
-    /// List stacks; everyday commands such as `covey stop` and `covey rm` accept their names
-    #[command(subcommand, after_help = "Example: covey job stack ls")]
-    Stack(stack::Stack),
-    /// Work with Compose files; `covey run compose.yaml` runs one
-    #[command(subcommand, after_help = "Example: covey job compose convert compose.yaml")]
-    Compose(stack::Compose),
     Render(Render),
     /// Print the JSON Schema of job files, for completion and validation in editors
     #[command(
@@ -83,13 +52,6 @@ pub(crate) enum Job {
 #[command(defer = true)]
 pub(crate) enum Task {
     Ls(Tasks),
-    /// Show a task and its history
-    #[command(after_help = "Example: covey task show web/0")]
-    Show {
-        /// The task
-        #[arg(value_name = "JOB/INDEX")]
-        task: TaskName,
-    },
     #[command(args = effect_options())]
     Cp(attach::Cp),
     PortForward(attach::PortForward),
@@ -163,9 +125,14 @@ pub(crate) enum Cell {
     /// trust store of your browser or system. It is not valid for public names.
     #[command(after_help = "Example: covey cell ca > covey-sites.crt")]
     Ca,
-    /// List the cells that you have logged in to, and select one
-    #[command(subcommand, after_help = "Examples:\n  covey cell context ls\n  covey cell context use lab")]
-    Context(cell::Context),
+    /// List the cells that you have logged in to, or select the one that commands go to
+    #[command(
+        after_help = "Examples:\n  covey cell context\n  covey cell context lab\n  covey cell context local"
+    )]
+    Context {
+        /// The context to select; `local` is this machine's agent
+        name: Option<String>,
+    },
     /// Set, list and delete alert rules and receivers
     #[command(
         subcommand,
@@ -190,13 +157,6 @@ pub(crate) enum Cell {
 pub(crate) enum User {
     #[command(flatten)]
     Manage(access::User),
-    /// Show a user's role, logins and rights
-    #[command(after_help = "Example: covey user show ann")]
-    Show {
-        /// Name of the user
-        #[arg(value_name = "USER")]
-        name: String,
-    },
     #[command(args = effect_options())]
     Grant(cell::Grant),
     /// Show and set how much users and teams may use
@@ -221,22 +181,7 @@ pub(crate) enum Report {
     Top(usage::Top),
     Usage(usage::Usage),
     Advise(usage::Advise),
-    /// Show what a change would do to the tasks of the cell, without making it
-    ///
-    /// The placer's code runs on a copy of the cell's state until nothing is left to do. It assumes that new tasks become ready and
-    /// use their whole limits, and that nothing else happens meanwhile.
-    #[command(
-        arg_required_else_help = true,
-        after_help = "Examples:\n  covey report whatif crash n2\n  covey report whatif run web.toml\n  covey report whatif more web\n  covey report whatif --snapshot cell.json drain n2"
-    )]
-    Whatif {
-        /// Use a file from `covey cell snapshot save`, not an agent. With no command, show what would move or wait
-        /// now
-        #[arg(long, global = true, value_name = "FILE")]
-        snapshot: Option<PathBuf>,
-        #[command(subcommand)]
-        change: Option<whatif::WhatIf>,
-    },
+    Whatif(whatif::WhatIf),
     Audit(access::Audit),
     Sql(sql::Sql),
     Export(sql::Export),

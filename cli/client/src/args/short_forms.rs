@@ -1,9 +1,9 @@
 //! Hidden short forms of commands, such as `covey drain` for `covey node drain`. Scripts written for 1.0.0
-//! use them. They are expanded before parsing, so that each command is declared once.
+//! use them. They and the old names of renamed commands are replaced before parsing, so that each command is declared once.
 
 use std::ffi::OsString;
 
-use api::short_forms::SHORT_FORMS;
+use api::short_forms::{RENAMED, SHORT_FORMS, new_name};
 use clap::Subcommand as _;
 
 use super::nouns::{Job, Task};
@@ -14,8 +14,9 @@ const OPTIONS_WITH_VALUE: [&str; 4] = ["--socket", "--node", "--context", "-c"];
 /// Expands the short forms in a command line that starts with the program's name.
 pub(crate) fn expand(line: impl IntoIterator<Item = impl Into<OsString>>) -> Vec<OsString> {
     let mut line: Vec<OsString> = line.into_iter().map(Into::into).collect();
-    expand_verb(&mut line);
     insert_show(&mut line);
+    mark_shown_job(&mut line);
+    expand_verb(&mut line);
     replace_stack_verb(&mut line);
     line
 }
@@ -25,11 +26,23 @@ pub(crate) fn has_verb(line: &[OsString], verb: &str) -> bool {
     word_positions(line).into_iter().next().is_some_and(|at| line[at] == verb)
 }
 
-/// Replaces a verb of `SHORT_FORMS`, even after `help`.
+/// Replaces a verb of `SHORT_FORMS`, and then a command of `RENAMED`, even after `help`.
 pub(super) fn expand_verb(line: &mut Vec<OsString>) {
     let Some(at) = word_positions(line).into_iter().find(|at| line[*at] != "help") else { return };
     if let Some((_, full)) = SHORT_FORMS.iter().find(|(short, _)| line[at] == *short) {
         line.splice(at..=at, full.split(' ').map(OsString::from));
+    }
+    let mut positions = word_positions(line);
+    positions.retain(|position| *position >= at);
+    for (old, new) in RENAMED {
+        let Some(typed) = positions.get(..old.split(' ').count()) else { continue };
+        if typed.iter().zip(old.split(' ')).all(|(position, word)| line[*position] == word) {
+            for position in typed.iter().rev() {
+                line.remove(*position);
+            }
+            line.splice(at..at, new.split(' ').map(OsString::from));
+            return;
+        }
     }
 }
 
@@ -40,6 +53,7 @@ fn insert_show(line: &mut Vec<OsString>) {
     let is_left_out = match words[..] {
         ["cell"] => !line.iter().any(|arg| arg == "--help" || arg == "-h"),
         [_, "help"] => false,
+        [noun, verb] if new_name(&format!("{noun} {verb}")).is_some() => false,
         ["job", name] => !Job::has_subcommand(name),
         ["task", name] => !Task::has_subcommand(name),
         _ => false,
@@ -49,29 +63,25 @@ fn insert_show(line: &mut Vec<OsString>) {
     }
 }
 
-/// Rewrites `covey job stack rm shop` as `covey rm stack:shop`, and likewise for `stop`.
-fn replace_stack_verb(line: &mut Vec<OsString>) {
-    let mut positions = word_positions(line);
-    positions.retain(|at| line[at - 1] != "--timeout");
-    let [job, stack, verb, name] = positions[..] else { return };
-    if line[job] == "job" && line[stack] == "stack" && (line[verb] == "stop" || line[verb] == "rm") {
-        let target = format!("stack:{}", line[name].to_string_lossy());
+/// Keeps `covey job show web` from showing a stack of that name, once the command has become `covey show`.
+fn mark_shown_job(line: &mut [OsString]) {
+    let [job, show, name] = word_positions(line)[..] else { return };
+    if line[job] == "job" && line[show] == "show" {
+        let target = format!("job:{}", line[name].to_string_lossy());
         line[name] = target.into();
-        line.remove(stack);
-        line.remove(job);
     }
 }
 
-/// Reads `covey job history` as `covey job show history`. `line` must not be expanded, because `covey history`
-/// never names a job.
-pub(crate) fn subcommand_as_job(line: &[OsString]) -> Option<Vec<OsString>> {
-    let [noun, name] = word_positions(line)[..] else { return None };
-    if line[noun] != "job" || !Job::has_subcommand(line[name].to_str()?) {
-        return None;
+/// Rewrites `covey stack rm shop` as `covey rm stack:shop`, and likewise for `stop`.
+fn replace_stack_verb(line: &mut Vec<OsString>) {
+    let mut positions = word_positions(line);
+    positions.retain(|at| line[at - 1] != "--timeout");
+    let [stack, verb, name] = positions[..] else { return };
+    if line[stack] == "stack" && (line[verb] == "stop" || line[verb] == "rm") {
+        let target = format!("stack:{}", line[name].to_string_lossy());
+        line[name] = target.into();
+        line.remove(stack);
     }
-    let mut line = line.to_vec();
-    line.insert(noun + 1, "show".into());
-    Some(line)
 }
 
 /// Returns the positions of the arguments that are neither options nor values of global options.
@@ -92,8 +102,12 @@ mod tests {
             ("covey drain top --wait", "covey node drain top --wait"),
             ("covey --socket top --json nodes", "covey --socket top --json node ls"),
             ("covey help drain", "covey help node drain"),
-            ("covey job --show-env web --node n1", "covey job show --show-env web --node n1"),
-            ("covey task web/0", "covey task show web/0"),
+            ("covey job --show-env web --node n1", "covey show --show-env job:web --node n1"),
+            ("covey task web/0", "covey show web/0"),
+            ("covey job --json ls --all", "covey ps --json --all"),
+            ("covey help job rm", "covey help rm"),
+            ("covey context use lab", "covey cell context lab"),
+            ("covey volume store rm --wait", "covey volume store --forget --wait"),
             ("covey cell --json", "covey cell show --json"),
             ("covey stack rm ann/shop --volumes", "covey rm stack:ann/shop --volumes"),
             ("covey job stack stop --wait --timeout 1m shop", "covey stop --wait --timeout 1m stack:shop"),
@@ -101,7 +115,8 @@ mod tests {
         ] {
             assert_eq!(expand(short.split(' ')), full.split(' ').collect::<Vec<_>>());
         }
-        for line in ["covey", "covey job ls", "covey job rm", "covey cell -h", "covey exec web -- top"] {
+        for line in ["covey", "covey job history", "covey stack ls", "covey cell -h", "covey exec web -- top"]
+        {
             assert_eq!(expand(line.split(' ')), line.split(' ').collect::<Vec<_>>());
         }
     }
@@ -113,6 +128,18 @@ mod tests {
             assert!(covey.find_subcommand(*short).is_none(), "{short}");
             let found = full.split(' ').try_fold(&covey, |command, word| command.find_subcommand(word));
             assert!(found.is_some(), "{full}");
+        }
+    }
+
+    #[test]
+    fn each_old_name_stands_for_a_command_and_hides_none() {
+        let covey = Cli::built();
+        let exists = |path: &str| {
+            let mut words = path.split(' ').filter(|word| !word.starts_with('-'));
+            words.try_fold(&covey, |command, word| command.find_subcommand(word)).is_some()
+        };
+        for (old, new) in RENAMED {
+            assert!(!exists(old) && exists(new), "{old}");
         }
     }
 

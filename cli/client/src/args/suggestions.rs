@@ -14,22 +14,22 @@ const DESTRUCTIVE: &[&str] = &[
     "shutdown", "stop", "upgrade",
 ];
 
-/// Verbs that people know from other tools, with their covey equivalents.
+/// Verbs that people know from other tools or from 2.0.0, with their covey equivalents.
 const USUAL_VERBS: &[(&[&str], &str)] = &[
     (&["list", "get"], "ps"),
-    (&["deploy", "submit", "create", "update", "job compose up", "job stack deploy"], "run FILE"),
+    (&["deploy", "submit", "create", "update", "compose", "job compose", "stack deploy"], "run FILE"),
     (&["delete", "remove"], "rm NAME"),
     (&["kill"], "stop NAME"),
     (&["edit", "patch"], "set JOB KEY=VALUE"),
     (&["rollout"], "wait JOB', 'covey rollback JOB' or 'covey job history JOB"),
     (&["rmi"], "image rm REF"),
     (&["load"], "image load FILE"),
-    (&["images", "image list"], "image ls"),
+    (&["images", "image list", "image show"], "image ls"),
     (&["push"], "image push IMAGE"),
     (&["pull"], "image pull REF"),
-    (&["volumes", "volume list"], "volume ls"),
-    (&["secrets", "secret list"], "secret ls"),
-    (&["users", "user list"], "user ls"),
+    (&["volumes", "volume list", "volume show"], "volume ls"),
+    (&["secrets", "secret list", "secret show"], "secret ls"),
+    (&["users", "user list", "user show"], "user ls"),
     (&["node list"], "node ls"),
     (&["stats"], "report top"),
     (&["node add", "node join"], "init', which prints the line for the new machine, or 'covey join --help"),
@@ -37,9 +37,10 @@ const USUAL_VERBS: &[(&[&str], &str)] = &[
     (&["backup", "backups"], "volume backup JOB/INDEX', or for jobs and settings 'covey cell snapshot save"),
     (&["restore"], "volume restore JOB/INDEX', or for jobs and settings 'covey cell snapshot restore"),
     (&["domain", "domains", "ingress"], "set JOB domain=NAME"),
-    (&["user add", "user create"], "cell token --role user --name NAME"),
+    (&["user create"], "user add NAME"),
     (&["user quota bounds"], "user quota set OWNER NAME=AMOUNT"),
     (&["user quota limits"], "user quota ls OWNER"),
+    (&["cell snapshot show"], "cell snapshot restore FILE --dry-run"),
     (&["whoami", "logout"], "cell context --help"),
 ];
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use crate::args::{
     jobs::wait_options::effect_options,
@@ -17,13 +17,6 @@ pub(crate) enum Volume {
     /// A volume belongs to an index of a job, and stays on its node until you delete it. It is unused if no active job mounts it.
     #[command(after_help = "Example: covey volume ls")]
     Ls,
-    /// Show where a task's volumes are, their size, and whether they are in use
-    #[command(after_help = "Example: covey volume show db/0")]
-    Show {
-        /// The task, or one of its volumes
-        #[arg(value_name = "JOB/INDEX[/NAME]")]
-        volume: VolumeName,
-    },
     /// Copy the volumes of a task to the cell's store
     ///
     /// The files are copied while the task runs. The task is frozen for the final pass, so the backup is
@@ -144,8 +137,7 @@ pub(crate) enum Volume {
         #[arg(value_name = "PATH", required = true)]
         paths: Vec<String>,
     },
-    /// Show or set where backups and scheduled snapshots go
-    #[command(subcommand, after_help = "Example: covey volume store show")]
+    #[command(args = effect_options())]
     Store(Store),
     /// Let a task that waits for its node start with empty volumes
     ///
@@ -209,32 +201,27 @@ pub(crate) enum Volume {
     },
 }
 
-#[derive(Debug, Subcommand)]
-#[command(defer = true)]
-pub(crate) enum Store {
-    /// Show the store, and the schedule of snapshots
-    #[command(after_help = "Example: covey volume store show")]
-    Show,
-    /// Set the store
-    ///
-    /// A directory must exist, and be the same on all nodes. A bucket must exist; its keys are read from the variables
-    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Keep the password outside of the cell: covey never shows it, and without it
-    /// nobody can read the backups. A store that was used before accepts only its first password.
-    #[command(after_help = "Examples:\n  covey volume store set /mnt/backups --password-file password\n  \
-                      covey volume store set s3:https://s3.example.org/backups --password-file password")]
-    #[command(args = effect_options())]
-    Set {
-        /// An absolute path, or s3:https://HOST/BUCKET[/PREFIX]
-        url: String,
-        /// The first line of this file is the password that encrypts the backups
-        #[arg(long, value_name = "FILE")]
-        password_file: PathBuf,
-        /// The region of the bucket
-        #[arg(long, value_name = "REGION", default_value = "us-east-1")]
-        region: String,
-    },
+/// Show or set the store for backups and scheduled snapshots
+///
+/// A directory must exist, and be the same on all nodes. A bucket must exist; its keys are read from the variables
+/// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Keep the password outside of the cell: covey never shows it, and without it
+/// nobody can read the backups. A store that was used before accepts only its first password.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  covey volume store\n  covey volume store /mnt/backups --password-file password\n  \
+                        covey volume store s3:https://s3.example.org/backups --password-file password"
+)]
+pub(crate) struct Store {
+    /// The new store: an absolute path, or s3:https://HOST/BUCKET[/PREFIX]
+    #[arg(requires = "password_file")]
+    pub(crate) url: Option<String>,
+    /// The first line of this file is the password that encrypts the backups
+    #[arg(long, value_name = "FILE", requires = "url")]
+    pub(crate) password_file: Option<PathBuf>,
+    /// The region of the bucket
+    #[arg(long, value_name = "REGION", default_value = "us-east-1")]
+    pub(crate) region: String,
     /// Forget the store; the backups stay in it
-    #[command(after_help = "Example: covey volume store rm")]
-    #[command(args = effect_options())]
-    Rm,
+    #[arg(long, conflicts_with_all = ["url", "password_file"])]
+    pub(crate) forget: bool,
 }

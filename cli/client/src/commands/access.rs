@@ -7,7 +7,6 @@ pub mod token;
 
 use api::{calls, documents::cell};
 use model::ids::Principal;
-use serde::Deserialize;
 
 use crate::{
     args::{
@@ -22,6 +21,7 @@ use crate::{
 
 pub(super) async fn user(verb: User, session: &Session) -> Result<(), Failure> {
     match verb {
+        User::Add { name, admin } => token::add_user(name, admin, session).await,
         User::Ls => session.show(calls::ListUsers {}, output::users).await,
         User::Rm { name, login } => {
             let shown = if login.is_some() { output::login_removed } else { output::user_removed };
@@ -53,6 +53,7 @@ pub(super) async fn token(verb: TokenVerb, session: &Session) -> Result<(), Fail
 /// Describes the verb's action for error messages.
 pub(super) fn describe_user(verb: &User) -> String {
     match verb {
+        User::Add { name, .. } => format!("add the user {name}"),
         User::Ls => "list users".into(),
         User::Rm { name, .. } => format!("remove the user {name}"),
     }
@@ -60,21 +61,7 @@ pub(super) fn describe_user(verb: &User) -> String {
 
 pub(super) async fn grant(args: Grant, session: &Session) -> Result<(), Failure> {
     let Grant { user, rights, revoke } = args;
-    match user {
-        Some(user) if !rights.is_empty() || !revoke.is_empty() => {
-            let give = rights.into_iter().collect();
-            let take = revoke.into_iter().collect();
-            let call = calls::Grant { principal: Principal(user), give, take };
-            session.show(call, output::granted).await
-        }
-        user => {
-            let mut list = session.ask(calls::ListUsers {}).await?;
-            if let Some(name) = user {
-                document::retain(&mut list, |item| {
-                    cell::User::deserialize(item).is_ok_and(|user| user.name == name)
-                });
-            }
-            session.out.print(&list, output::users)
-        }
-    }
+    let give = rights.into_iter().collect();
+    let take = revoke.into_iter().collect();
+    session.show(calls::Grant { principal: Principal(user), give, take }, output::granted).await
 }

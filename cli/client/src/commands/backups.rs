@@ -34,7 +34,6 @@ pub(super) async fn snapshot(args: Snapshot, session: &Session) -> Result<(), Fa
             save(&file, download(call, session).await?, &session.out)
         }
         Snapshot::Save(_) => session.show(calls::StoreSnapshot {}, output::snapshot_stored).await,
-        Snapshot::Show(source) => show(&load(&source, session).await?, &session.out),
         Snapshot::Restore(args) => restore::restore(args, session).await,
         Snapshot::Ls => session.show(calls::ListSnapshots {}, output::backups).await,
         Snapshot::Schedule { schedule, keep } => {
@@ -50,7 +49,6 @@ pub(super) async fn snapshot(args: Snapshot, session: &Session) -> Result<(), Fa
 pub(super) fn describe(args: &Snapshot) -> &'static str {
     match args {
         Snapshot::Save(_) => "save a snapshot",
-        Snapshot::Show(_) => "show the snapshot",
         Snapshot::Restore(_) => "restore the snapshot",
         Snapshot::Ls => "list snapshots",
         Snapshot::Schedule { .. } => "schedule snapshots",
@@ -87,22 +85,6 @@ async fn load(source: &Source, session: &Session) -> Result<CellSnapshot, Failur
         return Err(Failure::new(ErrorCode::Invalid, message, Some(hint)));
     }
     Ok(snapshot)
-}
-
-fn show(snapshot: &CellSnapshot, out: &Output) -> Result<(), Failure> {
-    let ledger = &snapshot.ledger;
-    let secrets = snapshot.secrets.as_ref();
-    let live = ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none());
-    let jobs =
-        live.map(|(job, record)| json!({"owner": job.owner, "name": job.name, "count": record.last_count()}));
-    let document = json!({
-        "cell": ledger.cell.as_ref().map(|cell| &cell.name), "taken": output::taken(snapshot),
-        "version": snapshot.covey_snapshot.version, "jobs": jobs.collect::<Vec<_>>(), "settings": ledger.settings,
-        "users": ledger.principals.keys().collect::<Vec<_>>(), "quotas": ledger.quotas.keys().collect::<Vec<_>>(),
-        "secrets": secrets.map_or(0, |it| it.count), "omitted_secrets": snapshot.omitted_secrets,
-        "sealed_to": secrets.map(|it| if it.key.is_some() { "passphrase" } else { "key" }),
-    });
-    out.print_either(&document, &output::snapshot(snapshot))
 }
 
 fn save(path: &Path, bytes: Vec<u8>, out: &Output) -> Result<(), Failure> {

@@ -22,7 +22,6 @@ pub(super) fn describe(args: &Image) -> String {
         Image::Login { registry, .. } => format!("log in to {registry}"),
         Image::Logout { registry } => format!("log out of {registry}"),
         Image::Prune { .. } => "remove unused images".into(),
-        Image::Show { reference } => format!("show image {reference}"),
         Image::Ls => "list images".into(),
         Image::Rm { reference } => format!("remove image {reference}"),
     }
@@ -60,11 +59,10 @@ pub(super) async fn image(args: Image, session: &Session) -> Result<(), Failure>
             let call = calls::LogOutOfRegistry { registry };
             session.show(call, |done| output::logged_in(done, "logged out of")).await
         }
-        Image::Prune { older_than, loaded } => {
-            let call = calls::PruneImages { unused_ms: older_than.millis(), loaded };
+        Image::Prune { loaded } => {
+            let call = calls::PruneImages { unused_ms: 0, loaded };
             session.show(call, |done| output::pruned(done, loaded)).await
         }
-        Image::Show { reference } => super::details::image(&reference, session).await,
         Image::Ls => session.show(calls::ListImages {}, output::images).await,
         Image::Rm { reference } => {
             let done = session.ask(calls::RemoveImage { reference: reference.clone() }).await?;

@@ -50,8 +50,7 @@ pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failur
             let call = calls::AccessFiles { job: volume.task.job, index: volume.task.index, request };
             session.show(call, output::volume_files_deleted).await
         }
-        Volume::Store(verb) => store(verb, session).await,
-        Volume::Show { volume } => super::details::volume(&volume, session).await,
+        Volume::Store(args) => store(args, session).await,
         Volume::Ls => session.show(calls::ListVolumes {}, output::volumes).await,
         Volume::Rm { volume, on, yes } => removal::remove(volume, on, yes, session).await,
         Volume::Prune { owner, yes } => removal::prune(owner, yes, session).await,
@@ -79,30 +78,30 @@ fn name_of(volume: &VolumeName) -> Result<String, Failure> {
     volume.name.clone().ok_or_else(missing)
 }
 
-async fn store(verb: Store, session: &Session) -> Result<(), Failure> {
-    match verb {
-        Store::Show => session.show(calls::ShowStore {}, output::store).await,
-        Store::Rm => session.show(calls::RemoveStore {}, output::store).await,
-        Store::Set { url, password_file, region } => {
-            let variable = |name: &str| match std::env::var(name) {
-                _ if !url.starts_with("s3:") => Ok(String::new()),
-                value => value.map_err(|_| {
-                    Refusal::new(ErrorCode::Invalid, format_args!("a bucket needs the variable {name}"), None)
-                }),
-            };
-            let key_id = variable("AWS_ACCESS_KEY_ID")?;
-            let secret_key = Secret(variable("AWS_SECRET_ACCESS_KEY")?);
-            let password = Secret(first_line(&password_file)?);
-            let store = NewStore { url, password, region, key_id, secret_key };
-            session.show(calls::SetStore { store }, output::store).await
-        }
+async fn store(args: Store, session: &Session) -> Result<(), Failure> {
+    let Store { url, password_file, region, forget } = args;
+    if forget {
+        return session.show(calls::RemoveStore {}, output::store).await;
     }
+    let Some((url, password_file)) = url.zip(password_file) else {
+        return session.show(calls::ShowStore {}, output::store).await;
+    };
+    let variable = |name: &str| match std::env::var(name) {
+        _ if !url.starts_with("s3:") => Ok(String::new()),
+        value => value.map_err(|_| {
+            Refusal::new(ErrorCode::Invalid, format_args!("a bucket needs the variable {name}"), None)
+        }),
+    };
+    let key_id = variable("AWS_ACCESS_KEY_ID")?;
+    let secret_key = Secret(variable("AWS_SECRET_ACCESS_KEY")?);
+    let password = Secret(first_line(&password_file)?);
+    let store = NewStore { url, password, region, key_id, secret_key };
+    session.show(calls::SetStore { store }, output::store).await
 }
 
 /// Describes the verb's action for error messages.
 pub(super) fn describe(args: &Volume) -> String {
     match args {
-        Volume::Show { volume } => format!("show volume {volume}"),
         Volume::Ls => "list volumes".into(),
         Volume::Rm { volume, .. } => format!("delete {volume}"),
         Volume::Prune { .. } => "delete unused volumes".into(),
@@ -116,7 +115,7 @@ pub(super) fn describe(args: &Volume) -> String {
         Volume::Promote { task, .. } => format!("promote a copy of {task}"),
         Volume::Files { volume, .. } => format!("list the files in {volume}"),
         Volume::RmFiles { volume, .. } => format!("delete files in {volume}"),
-        Volume::Store(Store::Show) => "show the store".into(),
+        Volume::Store(Store { url: None, forget: false, .. }) => "show the store".into(),
         Volume::Store(_) => "change the store".into(),
     }
 }

@@ -173,7 +173,7 @@ impl RemoteCell {
             Err(_) if other_authority => {
                 let message = "the node uses a different certificate authority than your login: it was replaced while you were not connected, or the \
                                address is that of another cell";
-                let hint = "your jobs and rights are kept: run `covey login` again, with a new token from an admin (`covey cell token --role user --name NAME`)";
+                let hint = "your jobs and rights are kept: run `covey login` again, with a new token from an admin (`covey user add NAME`)";
                 Err(ClientError::Refused(Refusal::new(ErrorCode::Denied, message, Some(hint))).into())
             }
             sent => sent,

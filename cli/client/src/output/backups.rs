@@ -1,7 +1,7 @@
 //! Backups, the store and snapshots.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     time::{Duration, SystemTime},
 };
 
@@ -51,7 +51,7 @@ pub(crate) fn backups(list: &List<Backup>) -> String {
 
 pub(crate) fn store(store: &Store) -> String {
     let Some(url) = &store.url else {
-        return "the cell has no store; `covey volume store set URL --password-file FILE` sets one".into();
+        return "the cell has no store; `covey volume store URL --password-file FILE` sets one".into();
     };
     let snapshots =
         store.snapshots.as_ref().map(|it| format!("{}, {} are kept", text(&it.schedule.0), it.keep));
@@ -91,7 +91,7 @@ pub(crate) fn snapshot_stored(backup: &Backup) -> String {
 }
 
 /// When a snapshot was taken, RFC 3339.
-pub(crate) fn taken(snapshot: &CellSnapshot) -> String {
+fn taken(snapshot: &CellSnapshot) -> String {
     /// The end of the year 9999.
     const MAX_MS: u64 = 253_402_300_799_000;
     let time = SystemTime::UNIX_EPOCH + Duration::from_millis(snapshot.taken_ms.min(MAX_MS));
@@ -103,31 +103,6 @@ fn title(snapshot: &CellSnapshot) -> String {
     let version = text(&snapshot.covey_snapshot.version);
     text(format!("snapshot of the cell {}, taken at {} by covey {version}", text(cell), taken(snapshot)))
         + "\n"
-}
-
-pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
-    let ledger = &snapshot.ledger;
-    let mut owners: BTreeMap<&str, [u64; 2]> = BTreeMap::new();
-    for (job, record) in ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none()) {
-        let [jobs, tasks] = owners.entry(&job.owner).or_default();
-        *jobs += 1;
-        *tasks += record.desired_indexes().count() as u64;
-    }
-    let table = Table::new(owners)
-        .column("OWNER", |(owner, _)| text(owner))
-        .column(">JOBS", |(_, [jobs, _])| text(jobs))
-        .column(">TASKS", |(_, [_, tasks])| text(tasks));
-    let secrets = match &snapshot.secrets {
-        Some(saved) => {
-            format!("{}, sealed to a {}", saved.count, if saved.key.is_some() { "password" } else { "key" })
-        }
-        None if snapshot.omitted_secrets > 0 => format!("{} left out", snapshot.omitted_secrets),
-        None => "0".into(),
-    };
-    let users = ledger.principals.len();
-    let quotas = ledger.quotas.len();
-    let counts = format!("users: {users}, owners with quotas: {quotas}, secrets: {secrets}\n");
-    title(snapshot) + &counts + &table.render("no jobs")
 }
 
 fn named(jobs: &[JobKey]) -> String {

@@ -63,7 +63,7 @@ fn task(item: &Volumes) -> String {
     full_name(&item.volumes.owner, &item.volumes.job, Some(item.volumes.index))
 }
 
-pub(super) fn status(item: &Volumes) -> String {
+fn status(item: &Volumes) -> String {
     // A primary reports its volumes only after it has mounted them.
     if item.unreported && item.mirror.is_none() && item.state.is(NodeState::Alive) {
         return "missing".to_owned();

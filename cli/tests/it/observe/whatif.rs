@@ -76,7 +76,7 @@ fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
     assert_says(&node, "events shop/idle", "from version 1 to 2");
     assert_says(&node, "set shop/idle memory=1GiB", "task.memory");
     assert_says(&node, "token --role user --name shop", "`shop` is a team");
-    assert_says(&node, "token --name ann", "--role user --name ann");
+    assert_says(&node, "token --name ann", "covey user add ann");
     assert_says(&node, "quota set shop batch memory=512", "`memory=512` needs a unit");
 }
 

@@ -102,7 +102,7 @@ calls! {
         id: Option<String> [MAX_HASH],
     } -> SnapshotPart {
         route: Stream<SnapshotPart>,
-        verb: Verb::new("snapshot show", Need::Admin, Audited::AtStart),
+        verb: Verb::new("snapshot restore (read)", Need::Admin, Audited::AtStart),
         action: |call, action| action.with("--stored").each("", &call.id),
     }
 

@@ -92,7 +92,7 @@ impl CellSettings {
     }
 }
 
-/// A user who has logged in, as listed by `covey user grant`.
+/// A user who has logged in, as listed by `covey user ls`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct User {

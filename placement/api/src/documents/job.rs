@@ -1,4 +1,4 @@
-//! The output of `covey ps` and `covey job show`.
+//! The output of `covey ps` and `covey show`.
 
 use std::collections::BTreeMap;
 
@@ -129,7 +129,7 @@ impl JobState {
     ];
 }
 
-/// An item of `covey job stack ls`, which the CLI computes from the list of jobs.
+/// An item of `covey stack ls`, which the CLI computes from the list of jobs.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StackSummary {
@@ -146,7 +146,7 @@ pub struct StackSummary {
     pub published: Vec<String>,
 }
 
-/// `covey job show`: one job with its versions and tasks.
+/// `covey show`: one job with its versions and tasks.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobDetails {

@@ -1,4 +1,4 @@
-//! The schedule of a job in `covey job show`. Times are RFC 3339 with the offset of the schedule's zone.
+//! The schedule of a job in `covey show`. Times are RFC 3339 with the offset of the schedule's zone.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

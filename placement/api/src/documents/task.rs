@@ -1,4 +1,4 @@
-//! The output of `covey task ls` and `covey task show`.
+//! The output of `covey task ls` and `covey show`.
 
 use std::collections::BTreeMap;
 

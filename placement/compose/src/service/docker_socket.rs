@@ -11,7 +11,7 @@ const PURPOSES: [Purpose; 5] = [
     Purpose {
         images: &["traefik", "nginx-proxy", "caddy", "docker-gen", "acme-companion"],
         advice: "covey has its own reverse proxy: remove this service, and give the others \
-                 `x-covey: { domain: NAME }`; `covey job compose convert` converts Traefik's `Host(...)` labels",
+                 `x-covey: { domain: NAME }`; `covey job render` converts Traefik's `Host(...)` labels",
     },
     Purpose {
         images: &["watchtower", "ouroboros", "diun", "whats-up-docker", "getwud/", "shepherd"],

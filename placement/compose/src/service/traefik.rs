@@ -2,7 +2,7 @@
 //!
 //! A domain is open to the internet. So if any router of a service might restrict access in a way that
 //! covey cannot reproduce, none of its routers is converted. Traefik's own configuration can restrict access too,
-//! so only `covey job compose convert` converts labels. Other commands suggest the domains in a note.
+//! so only `covey job render` converts labels. Other commands suggest the domains in a note.
 
 use std::collections::BTreeMap;
 

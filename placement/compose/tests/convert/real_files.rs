@@ -97,7 +97,7 @@ fn routed(label: &str) -> String {
     format!("expose: [81], labels: ['traefik.http.routers.r.rule=Host(`a.org`)', 'traefik.{label}']")
 }
 
-/// Converts the service of `routed` as `covey job compose convert` does.
+/// Converts the service of `routed` as `covey job render` does.
 fn converted_for_review(label: &str) -> compose::Stack {
     let text = one(&routed(label));
     with(&[("c.yaml", &text)], &Facts::default(), |input| input.converts_traefik_labels = true).unwrap()

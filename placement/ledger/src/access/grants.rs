@@ -299,7 +299,8 @@ impl GrantReason {
             }
             Self::UnknownUser { name } => {
                 let message = format_args!("this cell has no user `{}`", name);
-                let hint = "users are known after their first login: `covey cell token --role user --name NAME`, then `covey login`";
+                let hint =
+                    "users are known after their first login: `covey user add NAME`, then `covey login`";
                 Refusal::not_found(message, hint)
             }
             Self::TooManyRights => {

@@ -57,8 +57,7 @@ impl Ledger {
         }
         let who = principal.name();
         if !principal.is_task() {
-            let hint =
-                "log in again with a new token: `covey cell token --role user --name NAME` on a member";
+            let hint = "log in again with a new token: `covey user add NAME` on a member";
             return Refusal::denied(format_args!("this cell has no user `{who}`"), hint);
         }
         let why = match self.removed_users.contains(&Principal(principal.owner().into())) {

@@ -353,7 +353,7 @@ fn ago(seconds: u64) -> String {
 /// Tells the user how to get a new token, for a login or for a node.
 fn new_token_hint(login: bool) -> &'static str {
     if login {
-        "`covey cell token --role user --name NAME` on a member prints a new one"
+        "`covey user add NAME` on a member prints a new one"
     } else {
         "`covey cell token` on a member prints a new one"
     }

@@ -386,8 +386,7 @@ impl ScheduleReason {
     pub(crate) fn refusal(&self) -> Refusal {
         match self {
             Self::HasNoTasks { key } => {
-                let hint =
-                    format!("`covey job show {key}` lists its runs, `covey job trigger {key}` starts one");
+                let hint = format!("`covey show {key}` lists its runs, `covey job trigger {key}` starts one");
                 Refusal::conflict(format_args!("job {key} has a schedule: only its runs have tasks"), &hint)
             }
             Self::AddedOrRemoved { key } => {

@@ -18,7 +18,7 @@ pub(super) fn no_store(ledger: &Ledger) -> Option<Problem> {
     let cell = backups.snapshots.is_some().then(|| "the cell".to_owned());
     let scheduled: Vec<String> = cell.into_iter().chain(jobs.map(|(job, _)| job.to_string())).collect();
     let text = format!("backups of {} are scheduled, but the cell has no store", list(&scheduled));
-    let hint = "covey volume store set URL --password-file FILE";
+    let hint = "covey volume store URL --password-file FILE";
     (!scheduled.is_empty())
         .then(|| at_risk(ProblemKind::BackupStore, Vec::new(), text, "no backup is made", hint))
 }

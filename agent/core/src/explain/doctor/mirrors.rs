@@ -82,7 +82,7 @@ pub(crate) fn almost_full(mirror: &TaskMirror) -> Option<Problem> {
         ..about(mirror, ProblemKind::VolumeFull, &state)
     };
     Some(problem.with_fix(
-        format!("covey volume show {owner}/{job}/{index}"),
+        "covey volume ls",
         "shows the volumes; raise their `size` in the job file, or delete files",
     ))
 }

@@ -190,7 +190,7 @@ impl<'a> Job<'a> {
 
     fn blocked(&self) -> Option<Found> {
         let mut found = self.problem(ProblemKind::Pending, self.census.blocked()?);
-        found.fix(format!("covey job show {}", self.key), "shows the job, and why it has no tasks");
+        found.fix(format!("covey show {}", self.key), "shows the job, and why it has no tasks");
         Some(found.broken())
     }
 

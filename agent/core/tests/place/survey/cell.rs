@@ -160,7 +160,7 @@ impl Cell {
         }
     }
 
-    /// Takes a survey, and checks that it agrees with `covey job show` on each job.
+    /// Takes a survey, and checks that it agrees with `covey show` on each job.
     pub(super) fn survey(&self) -> Survey {
         let survey = Survey::new(&self.core, self.seen()).unwrap();
         for line in survey.find_jobs(&self.core, &Default::default()).items {

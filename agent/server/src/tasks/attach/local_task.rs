@@ -67,7 +67,7 @@ impl<'a> LocalTask<'a> {
                 Err(super::not_running(&about, &task))
             }
             _ => {
-                let hint = format!("covey task show {job}/{index} shows where it is; repeat the command");
+                let hint = format!("covey show {job}/{index} shows where it is; repeat the command");
                 Err(Refusal::not_found(format!("{job}/{index} is not on {node} any more"), &hint))
             }
         }
@@ -110,7 +110,7 @@ impl<'a> LocalTask<'a> {
             Ok(Err(exec::Error::NotRunning(record))) => (
                 ErrorCode::NotFound,
                 format!("{job}/{index} does not run (any more){}", describe_exit(record.as_ref())),
-                format!("covey task show {job}/{index} shows its state, covey logs its output"),
+                format!("covey show {job}/{index} shows its state, covey logs its output"),
             ),
             Ok(Err(exec::Error::Failed(why))) => {
                 (ErrorCode::Invalid, format!("{job}/{index}: {why}"), why.hint)

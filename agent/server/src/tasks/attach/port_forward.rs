@@ -56,7 +56,7 @@ pub(super) async fn forward(
             ErrorKind::ConnectionRefused => format!("nothing listens on port {number} of {task}"),
             _ => format!("cannot connect to port {number} of {task}: {error}"),
         };
-        let hint = format!("covey task show {task} shows its ports, covey logs {task} whether it is up");
+        let hint = format!("covey show {task} shows its ports, covey logs {task} whether it is up");
         Refusal::new(ErrorCode::Failed, message, Some(&hint))
     })?;
     local.note("port_forward", format!("connects to port {number}"));

@@ -24,12 +24,6 @@ pub(crate) enum Secret {
     /// List secrets and the jobs that need them, without their values
     #[command(after_help = "Example: covey secret ls")]
     Ls,
-    /// Show who set a secret and which jobs need it, but never its value
-    #[command(after_help = "Example: covey secret show db-password")]
-    Show {
-        #[arg(value_name = "[OWNER/]NAME", value_parser = parse_name)]
-        secret: JobName,
-    },
     /// Delete a secret that no job needs
     #[command(after_help = "Example: covey secret rm db-password")]
     #[command(args = effect_options())]

@@ -26,7 +26,7 @@ use crate::{args::number, jobfile::DocumentOverride};
 /// A Starlark configuration (FILE.star) describes any number of jobs; `covey job render` prints them. --set
 /// passes arguments to it.
 ///
-/// A Compose file (FILE.yaml) describes a stack of jobs; `covey job compose convert` prints them. Multiple
+/// A Compose file (FILE.yaml) describes a stack of jobs; `covey job render` prints them. Multiple
 /// Compose files are merged. Without a file, covey looks for compose.yaml in this directory and above it.
 ///
 /// Several files are accepted together or not at all. A job with `after = ["db"]` is started or updated once

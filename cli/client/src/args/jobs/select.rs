@@ -48,7 +48,7 @@ impl Stop {
 /// `covey rm` needs a name or -l. Without either, `covey down` looks for compose.yaml in this directory and above it.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey rm etl\n  covey rm --force web\n  covey rm compose.yaml --volumes\n  covey job rm -l team=shop"
+    after_help = "Examples:\n  covey rm etl\n  covey rm --force web\n  covey rm compose.yaml --volumes\n  covey rm -l team=shop"
 )]
 pub(crate) struct Rm {
     #[command(flatten)]

@@ -10,7 +10,7 @@ use crate::args::Wide;
 /// Jobs that have ended are only shown if you name them, with --all, and with --json. If you name a task, the list shows tasks.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey ps\n  covey ps shop\n  covey ps -l state=failing\n  covey job ls --all"
+    after_help = "Examples:\n  covey ps\n  covey ps shop\n  covey ps -l state=failing\n  covey ps --all"
 )]
 pub(crate) struct Ps {
     /// Also list jobs that have ended

@@ -1,10 +1,10 @@
-//! `covey job compose` and `covey job stack`.
+//! `covey stack`, and the options for Compose files.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// How Compose files are read.
+// No doc comment: clap would show it in place of the command's description.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeOptions {
     /// Name of the stack [default: `name` in the file, or its directory]
@@ -25,25 +25,9 @@ impl ComposeOptions {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Compose {
-    /// Print the job files that Compose files convert to
-    ///
-    /// These are the jobs that `covey run` would submit. Later files override earlier ones. Nothing is built
-    /// or changed. The ports that images expose are added if an agent is reachable.
-    #[command(after_help = "Example: covey job compose convert compose.yaml")]
-    Convert {
-        /// Compose files
-        #[arg(value_name = "FILE", required = true)]
-        files: Vec<String>,
-        #[command(flatten)]
-        options: ComposeOptions,
-    },
-}
-
-#[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Stack {
     /// List stacks: the jobs of Compose files, and others with the key `stack`
-    #[command(after_help = "Example: covey job stack ls      and for its jobs: covey ps -l stack=shop")]
+    #[command(after_help = "Example: covey stack ls      and for its jobs: covey ps -l stack=shop")]
     Ls,
 }

@@ -166,7 +166,7 @@ impl Set {
 /// Start a run of a scheduled job now
 ///
 /// This also works while the schedule is paused, and does not change the next scheduled time. If another run
-/// is still active, the job needs overlap = "allow". `covey job show JOB` lists the runs.
+/// is still active, the job needs overlap = "allow". `covey show JOB` lists the runs.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: covey job trigger backup --wait")]
 pub(crate) struct Trigger {

@@ -58,7 +58,7 @@ mod tests {
     /// Commands that change nothing in the cell, run in the foreground, or set up this machine.
     const WITHOUT_WAIT: &str =
         "help ls show ps logs exec why diff wait ui dev init join login version completion
-        history endpoints convert render schema port-forward metrics agent doctor context backups files limits
+        history endpoints render schema port-forward metrics agent doctor context backups files
         capacity events top usage whatif audit sql export ca verify";
 
     fn check(parent: &Command) {

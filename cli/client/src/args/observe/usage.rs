@@ -4,7 +4,6 @@ use api::{JobName, observe::usage::UsageBy};
 use clap::Args;
 
 use crate::args::values::times::{DurationArg, TimeArg};
-use crate::output::Sort;
 
 /// Show requests, reservations and usage by band, owner, job, node or task
 ///
@@ -43,43 +42,15 @@ fn parse_by(text: &str) -> Result<UsageBy, &'static str> {
 /// CPU, memory or name; q quits. Without a terminal the command prints one page after another. With --json it prints one
 /// document, or with -n one per line.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  covey report top\n  covey report top --sort memory --interval 1s\n  covey report top --json"
-)]
+#[command(after_help = "Examples:\n  covey report top\n  covey report top --json")]
 pub(crate) struct Top {
-    /// Time between two updates, from 200ms to 1h
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_interval)]
-    pub(crate) interval: DurationArg,
     /// Number of updates [default: until q or Ctrl-C]
     #[arg(short = 'n', long, value_name = "N", value_parser = count, allow_negative_numbers = true)]
     pub(crate) count: Option<u64>,
-    /// Sort tasks by cpu, memory or name
-    #[arg(long, value_name = "WHAT", default_value = "cpu", value_parser = parse_sort)]
-    pub(crate) sort: Sort,
-}
-
-fn parse_sort(text: &str) -> Result<Sort, &'static str> {
-    match text {
-        "cpu" => Ok(Sort::Cpu),
-        "memory" => Ok(Sort::Memory),
-        "name" => Ok(Sort::Name),
-        _ => Err("must be cpu, memory or name"),
-    }
 }
 
 fn count(text: &str) -> Result<u64, &'static str> {
     crate::args::number_within(text, 1.., "must be a number of updates, 1 or more")
-}
-
-/// Parses `--interval`. Nodes take measurements about every two seconds and each refresh queries all of them,
-/// so very short intervals only waste requests.
-fn parse_interval(text: &str) -> Result<DurationArg, String> {
-    let interval: DurationArg = text.parse()?;
-    if (200..=3_600_000).contains(&interval.millis()) {
-        Ok(interval)
-    } else {
-        Err("must be from 200ms to 1h".into())
-    }
 }
 
 /// Recommend CPU and memory limits for jobs, from their measured usage

@@ -97,7 +97,7 @@ pub(crate) fn endpoint(
     let Some(name) = name else {
         let Some(node) = node else { return Ok(socket()) };
         let hint = format!(
-            "create a token on a node with `covey cell token --role user --name NAME`, then run `covey login --node {node} \
+            "create a token on a node with `covey user add NAME`, then run `covey login --node {node} \
              --token TOKEN`"
         );
         return Err(Failure::new(
@@ -316,12 +316,4 @@ pub(crate) fn save_node_addresses(nodes: &List<Node>, endpoint: &Endpoint) {
         known.extend(stored.iter().filter(|node| node.parse::<SocketAddr>().is_err()).cloned());
         (known != stored).then_some(known)
     });
-}
-
-/// Describes the verb's action for error messages.
-pub(crate) fn describe(verb: &cell::Context) -> String {
-    match verb {
-        cell::Context::Ls => "list contexts".into(),
-        cell::Context::Use { name } => format!("select context {name}"),
-    }
 }

@@ -18,7 +18,6 @@ const PIPE_HINT: &str = "give it a file or a pipe: covey secret set NAME < FILE"
 
 pub(crate) async fn secret(args: Secret, session: &Session) -> Result<(), Failure> {
     let done = match args {
-        Secret::Show { secret } => return crate::commands::details::secret(&secret, session).await,
         Secret::Ls => return session.show(calls::ListSecrets {}, output::secrets).await,
         Secret::Set { secret } => {
             let value = read_value(&secret).await?;
@@ -82,7 +81,6 @@ pub(crate) fn first_line(path: &Path) -> Result<String, Failure> {
 /// Describes the verb's action for error messages.
 pub(crate) fn describe(args: &Secret) -> String {
     match args {
-        Secret::Show { secret } => format!("show secret {secret}"),
         Secret::Ls => "list secrets".into(),
         Secret::Set { secret } => format!("set the secret {secret}"),
         Secret::Rm { secret } => format!("delete the secret {secret}"),

@@ -1,10 +1,10 @@
-//! `covey cell token`. The secret is generated here, and only its hash is sent.
+//! `covey cell token` and `covey user add`. The secret is generated here, and only its hash is sent.
 
-use std::io::{IsTerminal, stderr};
+use std::io::{IsTerminal, stderr, stdout};
 
 use api::{
     calls,
-    documents::{self, cell::NewToken},
+    documents::{self, cell::NewToken, node::NodeState},
 };
 use gossip::token::Token;
 use ledger::Role;
@@ -14,9 +14,12 @@ use serde_json::json;
 use crate::{
     args::{access::TokenVerb, cell},
     failure::Failure,
-    output::printable,
+    output::{printable, write_now},
     session::{self, Session},
 };
+
+/// How long the token of `covey user add` is valid.
+const LOGIN_TTL_MS: u64 = 24 * 3_600_000;
 
 pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Failure> {
     let cell::TokenRole::Member(role) = args.role else { return api_token(args, session).await };
@@ -30,9 +33,7 @@ pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
         return session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token);
     }
     if let (Role::Node | Role::Worker, Some(name)) = (role, &args.name) {
-        let hint = format!(
-            "for a user: covey cell token --role user --name {name}; a node sets its own name when it joins"
-        );
+        let hint = format!("for a user: covey user add {name}; a node sets its own name when it joins");
         return Err(Failure::new(ErrorCode::Invalid, "a token for nodes has no name", Some(&hint)));
     }
     let call = |hash| calls::CreateToken { hash, role, name: args.name, uses, ttl_ms };
@@ -40,13 +41,47 @@ pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
     if !session.out.is_json() && stderr().is_terminal() {
         say!("{}", usage_instructions(role, &made, &token));
     }
+    warn_of_team(&made);
+    session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token)
+}
+
+/// `covey user add`.
+pub(super) async fn add_user(name: String, is_admin: bool, session: &Session) -> Result<(), Failure> {
+    let role = if is_admin { Role::Admin } else { Role::User };
+    let node = login_address(session).await?;
+    let call = |hash| calls::CreateToken { hash, role, name: Some(name), uses: 1, ttl_ms: LOGIN_TTL_MS };
+    let (token, made) = create(call, session).await?;
+    warn_of_team(&made);
+    let login = format!("covey login --node {} --token {token}", printable(&node));
+    if session.out.is_json() {
+        let mut document = json!(NewToken::new(token, made));
+        document["login"] = json!(login);
+        return session.out.print_json(&document);
+    }
+    if stderr().is_terminal() {
+        say!("covey: send this command to the user privately; it works once, within 24 hours");
+    }
+    // `print_text` would wrap the command on a narrow terminal.
+    Ok(write_now(stdout(), format!("{login}\n").as_bytes())?)
+}
+
+/// Prefers the address that this client uses, because the nodes' own addresses may be private.
+async fn login_address(session: &Session) -> Result<String, Failure> {
+    if let Some(node) = session.endpoint.nodes().into_iter().next() {
+        return Ok(node);
+    }
+    let nodes = session.read(calls::ListNodes {}).await?.items;
+    let mut usable = nodes.into_iter().filter(|node| node.state.is(NodeState::Alive) && !node.worker);
+    Ok(usable.find_map(|node| node.addr).unwrap_or_else(|| "HOST:7411".to_owned()))
+}
+
+fn warn_of_team(made: &documents::cell::Token) {
     if let Some(name) = made.name.as_deref().filter(|_| made.is_team).map(printable) {
         say!("covey: warning: `{name}` is a team: whoever logs in with this token owns its jobs and volumes");
         say!(
             "  hint: if you did not mean that, revoke the token: `covey cell token ls`, `covey cell token rm ID`"
         );
     }
-    session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token)
 }
 
 async fn api_token(args: cell::Token, session: &Session) -> Result<(), Failure> {

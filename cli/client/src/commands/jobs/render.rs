@@ -1,27 +1,53 @@
-//! `covey job render`: the job documents of a configuration, and its tests.
+//! `covey job render`: the job documents of Compose files or a configuration, and the tests of a configuration.
 
 use serde_json::{Map, Value, json};
 
 use crate::{
-    args,
+    args::{self, values::names::is_configuration},
     failure::Failure,
-    input::configuration::{self, evaluate, explain},
+    input::{
+        compose_file::{self, Purpose, Request},
+        configuration::{self, evaluate, explain},
+    },
     jobfile,
-    output::Output,
+    output::{Output, printable},
     session::Session,
 };
 
 pub(crate) async fn render(args: args::Render, session: &Session) -> Result<(), Failure> {
+    if compose_file::is_compose(&args.files)? {
+        return convert(&args, session).await;
+    }
+    let file = match args.files.as_slice() {
+        [file] if is_configuration(file) => file,
+        _ => return Err(Failure::Arguments("name Compose files (FILE.yaml), or one FILE.star".into())),
+    };
+    if args.compose.is_set() {
+        return Err(Failure::Arguments("--stack, --profile and --env-file need a Compose file".into()));
+    }
     let arguments = configuration::arguments(&args.set)?;
-    let found = evaluate(&args.file, arguments, args.test, args.cell_facts.as_deref(), session).await?;
+    let found = evaluate(file, arguments, args.test, args.cell_facts.as_deref(), session).await?;
     if args.test {
-        return report(&args.file, &found, &session.out);
+        return report(file, &found, &session.out);
     }
     print_jobs(&found.rendered.jobs, &session.out)
 }
 
+async fn convert(args: &args::Render, session: &Session) -> Result<(), Failure> {
+    if !args.set.is_empty() || args.test || args.cell_facts.is_some() {
+        return Err(Failure::Arguments("--set, --test and --cell-facts need a FILE.star".into()));
+    }
+    let request = Request { files: &args.files, options: &args.compose, owner: None, sets: &[] };
+    let converted = compose_file::read(&request, Purpose::Convert, session).await?;
+    for name in converted.secrets.keys() {
+        say!("note: these job files need a secret: covey secret set {} < FILE", printable(name));
+    }
+    let jobs: Vec<_> = converted.files.iter().filter_map(|file| file.document.as_object().cloned()).collect();
+    print_jobs(&jobs, &session.out)
+}
+
 /// Prints the jobs as job files or, with `--json`, as a list of documents.
-pub(crate) fn print_jobs(jobs: &[Map<String, Value>], out: &Output) -> Result<(), Failure> {
+fn print_jobs(jobs: &[Map<String, Value>], out: &Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.print_json(&json!(jobs));
     }

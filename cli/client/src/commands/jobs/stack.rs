@@ -1,4 +1,4 @@
-//! `covey job stack`, `covey job compose convert`, and what `covey run` does before it submits a Compose file.
+//! `covey stack`, and what `covey run` does before it submits a Compose file.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ use compose::Predecessor;
 use model::{error::ErrorCode, job::stack::STACK_LABEL};
 use serde_json::{Value, json};
 
-use super::{render, update};
+use super::update;
 use crate::{
-    args::jobs::{select::WithVolumes, stack::Compose},
+    args::jobs::select::WithVolumes,
     commands::{access::secrets, volumes::removal::Removal},
     failure::Failure,
     input::{
@@ -108,17 +108,6 @@ async fn stop_predecessors(
     Ok(())
 }
 
-pub(crate) async fn convert(args: Compose, session: &Session) -> Result<(), Failure> {
-    let Compose::Convert { files, options } = args;
-    let request = Request { files: &files, options: &options, owner: None, sets: &[] };
-    let converted = compose_file::read(&request, Purpose::Convert, session).await?;
-    for name in converted.secrets.keys() {
-        say!("note: these job files need a secret: covey secret set {} < FILE", printable(name));
-    }
-    let jobs: Vec<_> = converted.files.iter().filter_map(|file| file.document.as_object().cloned()).collect();
-    render::print_jobs(&jobs, &session.out)
-}
-
 pub(crate) async fn list(session: &Session) -> Result<(), Failure> {
     let List { as_of, coverage, items } = session.read(calls::ListJobs {}).await?;
     let items = stacks(items);
@@ -172,7 +161,7 @@ pub(super) async fn remove_leftover_volumes(
         return Err(Failure::new(
             ErrorCode::NotFound,
             "there is no such stack",
-            Some("`covey job stack ls` lists them"),
+            Some("`covey stack ls` lists them"),
         ));
     }
     let owner = stack.owner.as_deref().unwrap_or(current_user());

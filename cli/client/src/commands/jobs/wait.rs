@@ -83,7 +83,7 @@ pub(super) async fn settle(
 ) -> Result<Value, Failure> {
     let name = &target.job;
     let hint = format!(
-        "`covey job show {name}` shows its status; `covey job abort {name}` undoes an update, `covey stop {name}` ends the job"
+        "`covey show {name}` shows its status; `covey job abort {name}` undoes an update, `covey stop {name}` ends the job"
     );
     let waiter = Waiter::new(format!("the job {name} continues"), hint);
     let ports_timeout = if timeout.is_some() { Duration::MAX } else { CLOSED_PORTS_TIMEOUT };

@@ -14,7 +14,7 @@ use model::problem::SeverityWord;
 use query::examples::EXAMPLES;
 use serde_json::json;
 
-pub(crate) use self::jobs::{job, job_as_toml, print_urls, ps, show};
+pub(crate) use self::jobs::{print_urls, ps, show};
 use crate::{
     args::{
         self,
@@ -49,7 +49,7 @@ pub(crate) async fn tasks(args: args::Tasks, session: &Session) -> Result<(), Fa
     session.out.print(&document, |tasks| output::tasks(tasks, all, wide.is_wide(), SystemTime::now()))
 }
 
-pub(crate) async fn task(task: TaskName, session: &Session) -> Result<(), Failure> {
+async fn task(task: TaskName, session: &Session) -> Result<(), Failure> {
     let job = task.job.clone();
     let index = task.index;
     let document = session.ask(calls::ShowTask { job: job.clone(), index }).await?;

@@ -2,6 +2,8 @@
 
 mod screen;
 
+use std::time::Duration;
+
 use api::calls;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
@@ -16,6 +18,9 @@ use crate::{
     output::{self, Line, NO_TERMINAL, Sort},
     session::Session,
 };
+
+/// The time between two updates. Nodes take their measurements about this often.
+const INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) async fn top(args: &Top, session: &Session) -> Result<(), Failure> {
     // Make the first request before clearing the screen, so that an error stays visible.
@@ -33,15 +38,15 @@ async fn print_pages(args: &Top, first: Value, session: &Session) -> Result<(), 
     let mut left = args.count.or(session.out.is_json().then_some(1));
     let mut next = Instant::now();
     loop {
-        session.out.print(&document, |document| page(&output::top(document, args.sort, NO_TERMINAL)))?;
+        session.out.print(&document, |document| page(&output::top(document, Sort::Cpu, NO_TERMINAL)))?;
         left = left.map(|left| left.saturating_sub(1));
         if left == Some(0) {
             return Ok(());
         }
-        next += args.interval.0;
+        next += INTERVAL;
         sleep_until(next).await;
         // After a slow response, skip the updates that were missed.
-        next = next.max(Instant::now() - args.interval.0);
+        next = next.max(Instant::now() - INTERVAL);
         document = session.ask(calls::ShowTop {}).await?;
     }
 }
@@ -58,7 +63,7 @@ async fn run_live(args: &Top, first: Value, session: &Session, screen: &Screen) 
     let mut told = signal(SignalKind::terminate()).map_err(system)?;
     let mut keys = keys();
     let mut document = document::read(&first)?;
-    let mut sort = args.sort;
+    let mut sort = Sort::Cpu;
     let mut left = args.count;
     loop {
         screen.draw(&output::top(&document, sort, screen.space()))?;
@@ -67,7 +72,7 @@ async fn run_live(args: &Top, first: Value, session: &Session, screen: &Screen) 
             return Ok(());
         }
         let next = async {
-            sleep_until(Instant::now() + args.interval.0).await;
+            sleep_until(Instant::now() + INTERVAL).await;
             session.ask(calls::ShowTop {}).await
         };
         tokio::pin!(next);

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use api::{JobDocument, MoreOf, WhatIfCall, calls};
 use model::error::ErrorCode;
+use placement::whatif::MAX_NEW_NODES;
 use serde_json::json;
 
 use crate::{
     args::{
-        observe::whatif::{FileOptions, Nodes, WhatIf},
+        observe::whatif::{Change, FileOptions, WhatIf},
         values::names::parse_job,
     },
     failure::Failure,
@@ -19,11 +20,9 @@ use crate::{
     session::Session,
 };
 
-pub(crate) async fn whatif(
-    change: Option<WhatIf>,
-    snapshot: Option<PathBuf>,
-    session: &Session,
-) -> Result<(), Failure> {
+pub(crate) async fn whatif(args: WhatIf, session: &Session) -> Result<(), Failure> {
+    check_options(&args)?;
+    let WhatIf { change, targets, snapshot, like, capacity, label, files } = args;
     let Some(change) = change else {
         let path = snapshot
             .ok_or_else(|| Failure::Arguments("name a change: crash, drain, add, run or more".into()))?;
@@ -31,19 +30,22 @@ pub(crate) async fn whatif(
         return session.out.print(&json!(answer), output::whatif);
     };
     let change = match change {
-        WhatIf::Crash(Nodes { nodes }) => WhatIfCall::Crash { nodes },
-        WhatIf::Drain(Nodes { nodes }) => WhatIfCall::Drain { nodes },
-        WhatIf::Add { count, like, capacity, label } => {
+        Change::Crash => WhatIfCall::Crash { nodes: targets },
+        Change::Drain => WhatIfCall::Drain { nodes: targets },
+        Change::Add => {
             let capacity = capacity.map(|capacity| capacity.0).unwrap_or_default();
             let labels = label.into_iter().map(|label| (label.0, label.1)).collect();
-            WhatIfCall::Add { count, like, capacity, labels }
+            WhatIfCall::Add { count: node_count(&targets)?, like, capacity, labels }
         }
-        WhatIf::Run { files, count, options: FileOptions { mut set, allow_read, owner } } => {
-            set.extend(count.map(DocumentOverride::count));
-            WhatIfCall::Run { documents: documents(&files, &allow_read, &set, session).await?, owner }
+        Change::Run => {
+            let FileOptions { set, allow_read, owner } = files;
+            WhatIfCall::Run { documents: documents(&targets, &allow_read, &set, session).await?, owner }
         }
-        WhatIf::More { source, options } => {
-            let of = more(source, options, session).await?;
+        Change::More => {
+            let [source] = targets.as_slice() else {
+                return Err(Failure::Arguments("`more` takes one job or file".into()));
+            };
+            let of = more(source.clone(), files, session).await?;
             let answer = match snapshot {
                 Some(path) => {
                     json!(runtime::get(Need::Placer)?.more_on_snapshot(snapshot_file::read(&path)?, &of)?)
@@ -60,6 +62,33 @@ pub(crate) async fn whatif(
         None => session.ask(calls::Predict { change }).await?,
     };
     session.out.print(&answer, output::whatif)
+}
+
+/// Rejects the options that the change would ignore, and a change that lacks its target.
+fn check_options(args: &WhatIf) -> Result<(), Failure> {
+    let FileOptions { set, allow_read, owner } = &args.files;
+    let describes_nodes = args.like.is_some() || args.capacity.is_some() || !args.label.is_empty();
+    let describes_jobs = !set.is_empty() || !allow_read.is_empty() || owner.is_some();
+    let message = if describes_nodes && args.change != Some(Change::Add) {
+        "--like, --capacity and --label need `add`"
+    } else if describes_jobs && !matches!(args.change, Some(Change::Run | Change::More)) {
+        "--set, --allow-read and --owner need `run` or `more`"
+    } else if args.targets.is_empty() && !matches!(args.change, None | Some(Change::Add)) {
+        "name the nodes, the files or the job that the change applies to"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::Arguments(message.into()))
+}
+
+fn node_count(targets: &[String]) -> Result<u32, Failure> {
+    let count = match targets {
+        [] => Some(1),
+        [count] => count.parse::<u32>().ok().filter(|count| (1..=MAX_NEW_NODES).contains(count)),
+        _ => None,
+    };
+    count
+        .ok_or_else(|| Failure::Arguments(format!("`add` takes a number of nodes from 1 to {MAX_NEW_NODES}")))
 }
 
 async fn more(

@@ -13,7 +13,7 @@ use crate::{
 };
 
 pub(super) async fn move_volumes(task: TaskName, to: String, session: &Session) -> Result<(), Failure> {
-    let hint = format!("`covey volume show {task}` shows where the volumes are");
+    let hint = format!("`covey volume ls` shows where the volumes of {task} are");
     let call = calls::MoveVolumes { job: task.job, index: task.index, to };
     let goes_on = "the move continues if the volumes are mirrored, or if it has already stopped the task";
     session.out.print(&ask(call.into(), goes_on, &hint, session).await?, output::volumes_moved)

@@ -1,4 +1,4 @@
-//! Contexts (`covey cell context ls`).
+//! Contexts (`covey cell context`).
 
 use api::documents::List;
 use ledger::Role;
@@ -11,7 +11,7 @@ use crate::output::{
     text,
 };
 
-/// An item of `covey cell context ls`.
+/// An item of `covey cell context`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ContextItem {
     pub(crate) name: String,

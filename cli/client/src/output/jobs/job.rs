@@ -1,4 +1,4 @@
-//! Jobs (`covey ps`, `covey job show`).
+//! Jobs (`covey ps`, `covey show`).
 
 use std::time::SystemTime;
 

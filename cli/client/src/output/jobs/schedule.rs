@@ -1,4 +1,4 @@
-//! The runs of a job with a schedule (`covey job show`).
+//! The runs of a job with a schedule (`covey show`).
 
 use api::documents::schedule::JobSchedule;
 use model::job::quantity::format_duration;

@@ -4,7 +4,7 @@ use api::{EventRecord, MAX_LISTED_EVENTS, documents::List};
 
 use crate::output::{full_name, notes, text, units::whole_seconds};
 
-/// The maximum number of events that `covey task show` prints.
+/// The maximum number of events that `covey show` prints.
 const HISTORY_LINES: usize = 20;
 const MIN_KIND_WIDTH: usize = 12;
 

@@ -141,7 +141,7 @@ pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
         }
         false if details.schedule.is_some() => {
             let next = crate::prose::relative_times(&printable(job.reason.as_deref().unwrap_or_default()));
-            format!("{name} has a schedule: {next}\n`covey job show {name}` lists its runs\n")
+            format!("{name} has a schedule: {next}\n`covey show {name}` lists its runs\n")
         }
         false if !job.excluded.is_empty() => {
             format!("{name} has no tasks, since no node fits:\n  {}\n", joined(&job.excluded, "\n  "))

@@ -1,4 +1,4 @@
-//! Tasks (`covey task ls`, `covey task show`).
+//! Tasks (`covey task ls`, `covey show`).
 
 use std::{borrow::Cow, time::SystemTime};
 

@@ -16,9 +16,8 @@ A job is `NAME` or `OWNER/NAME`, a task `JOB/INDEX`. All commands have these opt
 const SHORT_FORMS_INTRODUCTION: &str = "
 ## Short forms
 
-You can leave out `show` in `covey job show web`, `covey task show web/0` and `covey cell show`, unless the job is named like a
-subcommand of `covey job`. `covey stack stop shop` and `covey stack rm shop` stand for `covey stop stack:shop` and
-`covey rm stack:shop`.
+You can leave out `show` in `covey cell show`. `covey stack stop shop` and `covey stack rm shop` stand for
+`covey stop stack:shop` and `covey rm stack:shop`.
 
 These commands also work without their noun:
 

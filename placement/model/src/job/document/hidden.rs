@@ -39,7 +39,7 @@ pub(super) fn check(field: &Field<'_>, text: &str) -> Result<(), DocumentError> 
     if text != HIDDEN {
         return Ok(());
     }
-    let hint = "`covey job show JOB --json --show-env` prints the job with the values of its variables";
+    let hint = "`covey show JOB --json --show-env` prints the job with the values of its variables";
     Err(field.hinted("is a hidden value, not the value itself", hint))
 }
 

@@ -21,7 +21,7 @@ use crate::{
     args::{
         jobs::{
             show::{Ps, Show},
-            targets::{Name, Targets},
+            targets::Targets,
         },
         values::names::{Target, TaskName},
     },
@@ -153,7 +153,7 @@ pub(crate) async fn show(args: Show, session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) async fn job(name: JobName, show_env: bool, session: &Session) -> Result<(), Failure> {
+async fn job(name: JobName, show_env: bool, session: &Session) -> Result<(), Failure> {
     let response = read_job(name, show_env, session).await?;
     session.out.print(&response, |details: &JobDetails| {
         let mut details = details.clone();
@@ -201,12 +201,6 @@ async fn print_job_files(resolved: &Resolved, session: &Session) -> Result<(), F
         };
     }
     Ok(output::write_now(io::stdout(), jobtext::parts::join(&files).as_bytes())?)
-}
-
-/// `covey job show --toml`.
-pub(crate) async fn job_as_toml(job: JobName, session: &Session) -> Result<(), Failure> {
-    let targets = Targets { names: vec![Name::Job(Target { job, index: None })], selector: None };
-    print_job_files(&resolve(&targets, session).await?, session).await
 }
 
 fn job_file(details: &JobDetails) -> Result<String, Failure> {
