@@ -398,7 +398,7 @@ impl AccessReason {
             }
             Self::TokenWithoutName { role } => {
                 let message = format_args!("a token of role {role} needs a name");
-                Refusal::invalid(message).with_hint("covey cell token --role … --name NAME")
+                Refusal::invalid(message).with_hint("covey user add NAME")
             }
             Self::BadTokenUses { uses } => {
                 Refusal::invalid(format_args!("a token has 1 to {MAX_TOKEN_USES} uses, not {}", uses))
