@@ -69,9 +69,6 @@ pub(crate) struct Export {
     /// For cell: the moment, as an age or a time [default: 30s]
     #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<TimeArg>,
-    /// For cell: size tasks by their reservations instead of their limits
-    #[arg(long)]
-    pub(crate) reservations: bool,
 }
 
 /// Parses `--step` into seconds.

@@ -35,9 +35,6 @@ pub(crate) struct Exec {
     /// Environment variable, in addition to the task's; may be repeated
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = parse_variable)]
     pub(crate) env: Vec<(String, String)>,
-    /// Run the command in each of several jobs in turn, without input, until it fails
-    #[arg(long, conflicts_with = "tty")]
-    pub(crate) each: bool,
     /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Option<Selector>,

@@ -78,8 +78,7 @@ pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
         say!("note: with --json, standard input is not passed to the task");
     } else if has_input {
         let words = attached::take_command(&mut file, session).await?;
-        command =
-            Some(TaskCommand { command: words, tty: args.image.tty, has_input, ..TaskCommand::default() });
+        command = Some(TaskCommand { command: words, tty: args.image.tty, ..TaskCommand::default() });
     }
     // Install the handlers before creating the job, so that it is always removed.
     let mut signals = Signals::new()?;

@@ -61,7 +61,7 @@ fn check(args: &Export, is_table: bool, is_json: bool) -> Result<(), Failure> {
         ),
         (has_period && !(is_table || is_trace), "--since and --until apply only to a table or trace"),
         (args.step.is_some() && !is_trace, "--step applies only to trace"),
-        ((args.at.is_some() || args.reservations) && !is_cell, "--at and --reservations apply only to cell"),
+        (args.at.is_some() && !is_cell, "--at applies only to cell"),
         (
             is_cell && args.format.is_some_and(|format| format != Format::Csv),
             "cell can only be exported as CSV",

@@ -44,7 +44,7 @@ pub(super) async fn export(
         let hint = "give --at a time in the last week when the cell was running, at least 15 s ago";
         return Err(Failure::new(ErrorCode::NotFound, format!("no node has data for {time}"), Some(hint)));
     }
-    let tasks = tasks(download, at_s, &then, args.reservations).await?;
+    let tasks = tasks(download, at_s, &then).await?;
     fs::create_dir_all(directory).map_err(Failure::file("write", directory))?;
     let nodes = write(&directory.join("nodes.csv"), &[], &nodes)?;
     Ok(json!({"nodes": nodes, "tasks": write(&directory.join("tasks.csv"), &["band", "priority"], &tasks)?}))
@@ -79,17 +79,11 @@ async fn nodes(download: &mut Download<'_>, at_s: u64, then: &str) -> Result<Vec
 
 /// Returns the tasks in the order in which nodes accepted them. Tasks inside an alloc are represented by the
 /// alloc.
-async fn tasks(
-    download: &mut Download<'_>,
-    at_s: u64,
-    then: &str,
-    reserved: bool,
-) -> Result<Vec<Fields>, Failure> {
-    let size = if reserved { "reserved" } else { "limit" };
+async fn tasks(download: &mut Download<'_>, at_s: u64, then: &str) -> Result<Vec<Fields>, Failure> {
     let sql = format!(
         "select owner || '/' || job || '/' || task_index as name, cpu, memory, band, detail from (
-            select owner, job, task_index, min(band) as band, max(cpu_{size}_milli) as cpu,
-                max(memory_{size}_bytes) as memory
+            select owner, job, task_index, min(band) as band, max(cpu_limit_milli) as cpu,
+                max(memory_limit_bytes) as memory
             from usage where {then} and not in_alloc group by owner, job, task_index
         ) left join (
             select owner, job, task_index, detail, max(time_ms) as accepted from events

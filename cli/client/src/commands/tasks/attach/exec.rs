@@ -33,30 +33,14 @@ pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
     resolved.narrow("has a running task", |item| {
         item.summary.as_ref().is_some_and(|job| job.running > 0 || job.state.is(JobState::Sleeping))
     })?;
-    if resolved.items.len() > 1 && !args.each {
+    let [item] = resolved.items.as_slice() else {
         let jobs: Vec<String> = resolved.targets().map(ToString::to_string).collect();
-        let message = format!("several jobs match ({}): name one, or add --each", jobs.join(", "));
-        return Err(Failure::Arguments(message));
-    }
-    let mut tasks = Vec::new();
-    for target in resolved.targets() {
-        tasks.push(super::running_task(target.clone(), session).await?);
-    }
-    for task in tasks {
-        if args.each {
-            say!("{}:", crate::output::printable(&task.to_string()));
-        }
-        let command = TaskCommand {
-            command: command.clone(),
-            env: args.env.clone(),
-            user: args.user.clone(),
-            workdir: args.workdir.clone(),
-            tty: args.tty,
-            has_input: !args.each,
-        };
-        run_in_task(task, command, session).await?;
-    }
-    Ok(())
+        return Err(Failure::Arguments(format!("several jobs match ({}): name one", jobs.join(", "))));
+    };
+    let task = super::running_task(item.target.clone(), session).await?;
+    let command =
+        TaskCommand { command, env: args.env, user: args.user, workdir: args.workdir, tty: args.tty };
+    run_in_task(task, command, session).await
 }
 
 /// A command to run beside a task's main process.
@@ -67,13 +51,12 @@ pub(crate) struct TaskCommand {
     pub(crate) user: Option<String>,
     pub(crate) workdir: Option<String>,
     pub(crate) tty: bool,
-    pub(crate) has_input: bool,
 }
 
 /// Runs the command with this process's standard streams, and exits with its exit code.
 pub(crate) async fn run_in_task(task: TaskName, args: TaskCommand, session: &Session) -> Result<(), Failure> {
     let TaskName { job, index } = task;
-    let TaskCommand { command, user, workdir, has_input, .. } = args;
+    let TaskCommand { command, user, workdir, .. } = args;
     let mut env = std::collections::BTreeMap::from_iter(args.env);
     // A terminal would alter the bytes of a file and interpret some as Ctrl-C. A pipe is allowed, because a
     // program may be sending keystrokes.
@@ -95,10 +78,8 @@ pub(crate) async fn run_in_task(task: TaskName, args: TaskCommand, session: &Ses
     let sender = PartSender::new(to);
     let input = sender.clone();
     thread::spawn(move || {
-        if has_input {
-            // An error is handled as the end of the input.
-            let _ = io::copy(&mut BufReader::with_capacity(CHUNK_SIZE, io::stdin()), &mut &input);
-        }
+        // An error is handled as the end of the input.
+        let _ = io::copy(&mut BufReader::with_capacity(CHUNK_SIZE, io::stdin()), &mut &input);
         input.blocking_send(Part::InEnd)
     });
     let mut parts = Parts::new(from);
