@@ -1,15 +1,14 @@
 //! The names of the quotas that apply to an owner in all bands together. The ledger stores these quotas as
 //! *bounds* and *ceilings*, but users see only the names here.
 
-use std::fmt;
-
 use ledger::{NewBounds, Share};
 use model::ceilings::CeilingName;
 
 use crate::documents::cell::{Bounds, NodeLimit};
 
 /// A quota that applies in all bands together.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::EnumString, strum::VariantArray)]
+#[strum(serialize_all = "kebab-case")]
 pub enum QuotaName {
     /// Jobs that have not ended.
     Jobs,
@@ -33,21 +32,11 @@ pub enum QuotaName {
 
 impl QuotaName {
     /// All names, in the order in which they are listed.
-    pub const ALL: [QuotaName; 9] = [
-        Self::Jobs,
-        Self::Tasks,
-        Self::Ledger,
-        Self::NodeDisk,
-        Self::NodeImages,
-        Self::NodeLogs,
-        Self::NodeProcesses,
-        Self::NodeConnections,
-        Self::Backups,
-    ];
+    pub const ALL: &[QuotaName] = <Self as strum::VariantArray>::VARIANTS;
 
     /// Returns the quota with this name.
     pub fn find(name: &str) -> Option<QuotaName> {
-        Self::ALL.into_iter().find(|quota| quota.to_string() == name)
+        name.parse().ok()
     }
 
     /// Returns the quota whose use a node has measured.
@@ -124,21 +113,5 @@ impl QuotaName {
             Self::NodeConnections => ceilings.node.connections,
             Self::Backups => ceilings.backup_bytes,
         }
-    }
-}
-
-impl fmt::Display for QuotaName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Jobs => "jobs",
-            Self::Tasks => "tasks",
-            Self::Ledger => "ledger",
-            Self::NodeDisk => "node-disk",
-            Self::NodeImages => "node-images",
-            Self::NodeLogs => "node-logs",
-            Self::NodeProcesses => "node-processes",
-            Self::NodeConnections => "node-connections",
-            Self::Backups => "backups",
-        })
     }
 }

@@ -53,7 +53,7 @@ fn submit(node: &Node, file: &str, options: &[&str]) {
     assert!(run.status.success(), "{run:?}");
 }
 
-/// Sends requests until the last update is over, and returns what `covey job show` says then.
+/// Sends requests until the last update is over, and returns what `covey show` says then.
 fn updated(node: &Node, file: &str, options: &[&str]) -> String {
     submit(node, file, options);
     let began = Instant::now();

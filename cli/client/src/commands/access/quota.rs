@@ -79,7 +79,7 @@ fn parse_named_quotas(words: &[String]) -> Result<NewBounds, Failure> {
     for word in words {
         let (name, amount) = word.split_once('=').unwrap_or((word.as_str(), ""));
         let Some(name) = QuotaName::find(name) else {
-            let names = joined(QuotaName::ALL.map(|name| name.to_string()), ", ");
+            let names = joined(QuotaName::ALL.iter().map(ToString::to_string), ", ");
             return Err(Failure::Arguments(format!(
                 "`{word}` needs a band before it, such as production; the quotas without a band are {names}"
             )));

@@ -42,7 +42,7 @@ pub(crate) fn quotas_of_owner(owner: &str, all: &Single<Quotas>, measured: &[Nod
     let without_jobs = Bounds { owner: owner.to_owned(), limits: Share::DEFAULT_BOUNDS, ..Bounds::default() };
     let bounds = all.document.bounds.first().unwrap_or(&without_jobs);
     let mut rows: Vec<Row> = all.document.items.iter().flat_map(band_rows).collect();
-    rows.extend(QuotaName::ALL.into_iter().filter_map(|name| named_row(bounds, name, measured)));
+    rows.extend(QuotaName::ALL.iter().copied().filter_map(|name| named_row(bounds, name, measured)));
     table(&rows) + &notes(&all.coverage)
 }
 
@@ -77,7 +77,7 @@ fn band_rows(quota: &Quota) -> Vec<Row> {
 }
 
 fn custom_rows(owner: &Bounds) -> Vec<Row> {
-    let names = QuotaName::ALL.into_iter().filter(|name| name.custom_limit(owner).is_some());
+    let names = QuotaName::ALL.iter().copied().filter(|name| name.custom_limit(owner).is_some());
     names.filter_map(|name| named_row(owner, name, &[])).collect()
 }
 
