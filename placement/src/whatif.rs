@@ -272,11 +272,7 @@ fn empty_node(view: &View, like: Option<NodeId>) -> Result<NodeView, Refusal> {
     nodes.iter().for_each(|(_, info)| *counts.entry(&info.capacity).or_default() += 1);
     let Some((model, info)) = nodes.iter().max_by_key(|(_, info)| counts.get(&info.capacity)) else {
         let hint = "name a node that is alive with --like";
-        return Err(Refusal::new(
-            ErrorCode::Invalid,
-            "the node to copy has not reported its capacity",
-            Some(hint),
-        ));
+        return Err(Refusal::invalid("the node to copy has not reported its capacity").with_hint(hint));
     };
     let mut labels = model.all_labels();
     labels.retain(|label, value| {

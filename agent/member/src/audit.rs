@@ -179,11 +179,8 @@ impl Audit {
         });
         done.await.unwrap_or_else(|error| Err(redb::Error::Io(error.into()))).map_err(|error| {
             let message = format!("cannot use the audit log {}: {error}", self.0.path.display());
-            Refusal::new(
-                ErrorCode::Failed,
-                message,
-                Some("free up disk space; a damaged file is quarantined and replaced automatically"),
-            )
+            Refusal::failed(message)
+                .with_hint("free up disk space; a damaged file is quarantined and replaced automatically")
         })
     }
 

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use model::error::{ErrorCode, Refusal};
+use model::error::Refusal;
 use nix::{
     sys::resource::{Resource, setrlimit},
     unistd::{Gid, Uid, alarm, setgid, setgroups, setuid},
@@ -36,11 +36,7 @@ pub fn main() -> ExitCode {
         Ok(()) => engine::run(&start, &agent),
         Err(error) => {
             let message = format!("cannot sandbox the SQL process: {error}");
-            agent.send(FromChild::Failed(Refusal::new(
-                ErrorCode::Failed,
-                message,
-                Some("ask another node: --node"),
-            )));
+            agent.send(FromChild::Failed(Refusal::failed(message).with_hint("ask another node: --node")));
         }
     }
     ExitCode::SUCCESS

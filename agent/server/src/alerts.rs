@@ -110,11 +110,9 @@ pub(crate) fn check_rules(rules: &[Rule]) -> Result<(), Refusal> {
     for (name, gate) in rules.iter().filter_map(|rule| Some((&rule.name, rule.gate()?))) {
         if let Err(why) = agent_core::monitoring::metrics::gate::Meter::small(&gate) {
             let hint = "simplify it; character classes in rules match only ASCII";
-            return Err(Refusal::new(
-                ErrorCode::Invalid,
-                format_args!("the rule `{name}` cannot be used: {why}"),
-                Some(hint),
-            ));
+            return Err(
+                Refusal::invalid(format_args!("the rule `{name}` cannot be used: {why}")).with_hint(hint)
+            );
         }
     }
     Ok(())

@@ -40,11 +40,7 @@ pub trait Backend: Send + Sync {
     /// request by root on the socket.
     fn metrics(&self, _: MetricsPage, _token: Option<String>) -> BoxFuture<'static, Result<String, Refusal>> {
         let hint = "ask an agent that runs with --http, or its socket";
-        Box::pin(std::future::ready(Err(Refusal::new(
-            ErrorCode::NotFound,
-            "only agents have metrics",
-            Some(hint),
-        ))))
+        Box::pin(std::future::ready(Err(Refusal::not_found("only agents have metrics", hint))))
     }
 }
 

@@ -48,11 +48,7 @@ pub(crate) fn check(place: &Place, path: &str, headers: &HeaderMap) -> Result<()
         Place::Network(tls) => (tls.has_name(name), "https", "use a name in the server's certificate"),
     };
     if !is_ours {
-        return Err(Refusal::new(
-            ErrorCode::Denied,
-            format!("`{host}` is not a name of this server"),
-            Some(hint),
-        ));
+        return Err(Refusal::denied(format!("`{host}` is not a name of this server"), hint));
     }
     let is_foreign = header(headers, "origin").is_some_and(|origin| origin != format!("{scheme}://{host}"))
         // Other sites may link to the page.

@@ -101,11 +101,9 @@ impl Keys {
     /// Returns `invalid` if the lifetime is too long, and `over_quota` if the user has too many keys.
     pub fn create(&self, caller: Caller, options: NewKey) -> Result<String, Refusal> {
         if options.ttl_ms > MAX_TTL_MS {
-            return Err(Refusal::new(
-                ErrorCode::Invalid,
-                "a key can be valid for at most 90 days",
-                Some("give a shorter --ttl"),
-            ));
+            return Err(
+                Refusal::invalid("a key can be valid for at most 90 days").with_hint("give a shorter --ttl")
+            );
         }
         let secret = random()?;
         let is_code = options.for_page;
@@ -113,11 +111,7 @@ impl Keys {
         self.change(|keys| {
             if keys.values().filter(|key| key.caller.user == caller.user).count() >= MAX_KEYS_PER_USER {
                 let message = format!("you have {MAX_KEYS_PER_USER} keys here, the maximum");
-                return Err(Refusal::new(
-                    ErrorCode::OverQuota,
-                    message,
-                    Some("`covey ui --end` revokes them"),
-                ));
+                return Err(Refusal::over_quota(message, "`covey ui --end` revokes them"));
             }
             keys.insert(hash(&secret), Key { caller, options, is_code, expires_ms });
             Ok(secret)

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use flate2::{Compression, write::GzEncoder};
-use model::error::{ErrorCode, Refusal};
+use model::error::Refusal;
 
 use crate::{
     error::Error,
@@ -33,12 +33,7 @@ pub(crate) async fn file(
 }
 
 fn not_found() -> Error {
-    Refusal::new(
-        ErrorCode::NotFound,
-        "this version of the page has no such file",
-        Some("load the page again"),
-    )
-    .into()
+    Refusal::not_found("this version of the page has no such file", "load the page again").into()
 }
 
 fn respond(name: &str, caching: &'static str, request: &HeaderMap) -> Option<Response> {

@@ -4,7 +4,7 @@
 use agent_member::{cell::Cell, identity::IdentityHandle, secrets};
 use api::backups::NewStore;
 use ledger::BackupStore;
-use model::error::{ErrorCode, Refusal};
+use model::error::Refusal;
 use wire::backups::{BackupRequest, BackupResponse};
 
 use super::{Backups, ask_authority, detached, process, unexpected};
@@ -22,11 +22,8 @@ pub fn stored(cell: &Cell) -> Result<BackupStore, Refusal> {
 pub fn unseal(cell: &Cell, identity: &IdentityHandle) -> Result<NewStore, Refusal> {
     let sealed = stored(cell)?.sealed;
     if secrets::is_value_lost(identity, &sealed) {
-        return Err(Refusal::new(
-            ErrorCode::Invalid,
-            "the store's password was lost with the cell's earlier authority",
-            Some(SET_HINT),
-        ));
+        return Err(Refusal::invalid("the store's password was lost with the cell's earlier authority")
+            .with_hint(SET_HINT));
     }
     serde_json::from_slice(&secrets::open(identity, &sealed)?)
         .map_err(|_| failed("the store's settings are damaged"))

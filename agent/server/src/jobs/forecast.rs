@@ -29,7 +29,7 @@ use api::{
 use gossip::frame::MAX_FRAME_BYTES;
 use ledger::{Command, CurrentDocument, Expect, RequestStamp, RunTime, Submission};
 use model::{
-    error::{ErrorCode, Refusal},
+    error::Refusal,
     ids::{JobKey, NodeId},
     job::document::{MAX_JOB_TASKS, set_count},
 };
@@ -289,11 +289,7 @@ fn job_command(job: JobKey, verb: JobVerb, ms: u64) -> Command {
 
 fn too_many_tasks() -> Refusal {
     let message = "cannot compare these jobs: they have too many tasks for one response";
-    Refusal::new(
-        ErrorCode::Invalid,
-        message,
-        Some("compare fewer jobs at a time, or ask `covey report whatif run FILE`"),
-    )
+    Refusal::invalid(message).with_hint("compare fewer jobs at a time, or ask `covey report whatif run FILE`")
 }
 
 fn has_majority(seen: &Seen, lost: &BTreeSet<NodeId>) -> bool {

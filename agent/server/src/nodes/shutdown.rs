@@ -6,7 +6,7 @@ use std::time::Duration;
 use agent_core::{event::Event, node::ShutdownProgress};
 use agent_node::observe::recording;
 use api::documents::node::ShutDown;
-use model::error::{ErrorCode, Refusal};
+use model::error::Refusal;
 use tokio::time::{Instant, sleep};
 
 use super::Nodes;
@@ -66,10 +66,6 @@ async fn wait_until(
 async fn progress(nodes: &Nodes) -> Result<ShutdownProgress, Refusal> {
     let progress = nodes.node.read(|core| core.shutdown_progress()).await;
     progress.ok_or_else(|| {
-        Refusal::new(
-            ErrorCode::Failed,
-            "the agent is shutting down",
-            Some("start it, and repeat the command"),
-        )
+        Refusal::failed("the agent is shutting down").with_hint("start it, and repeat the command")
     })
 }

@@ -15,7 +15,7 @@ use api::{Call, EventRecord, JobDocument, JobName, Request};
 use host::clock;
 use ledger::{Answer, Command, Entry, Ledger, RequestStamp};
 use model::{
-    error::{ErrorCode, Refusal},
+    error::Refusal,
     ids::{JobKey, RequestId, Uid, Version},
     job::name::is_label,
 };
@@ -180,11 +180,7 @@ pub(crate) fn owner_of(stamp: &RequestStamp, named: Option<&String>) -> Result<S
     match named {
         Some(owner) if !is_label(owner) => {
             let what = format_args!("`{}` cannot own a job", owner.escape_debug());
-            Err(Refusal::new(
-                ErrorCode::Invalid,
-                what,
-                Some("an owner's name may contain only letters, digits and `-`"),
-            ))
+            Err(Refusal::invalid(what).with_hint("an owner's name may contain only letters, digits and `-`"))
         }
         _ => Ok(named.map_or(stamp.principal.owner(), String::as_str).into()),
     }

@@ -362,19 +362,11 @@ impl JobDetails {
         let base = model::ids::base_name(name);
         if base != name {
             let hint = format!("`covey set {base}` changes later runs, `covey stop {name}` ends this one");
-            return Err(Refusal::new(
-                ErrorCode::Conflict,
-                format_args!("{name} is a run of a schedule"),
-                Some(&hint),
-            ));
+            return Err(Refusal::conflict(format_args!("{name} is a run of a schedule"), &hint));
         }
         if self.summary.is_some() {
             let message = format_args!("{name} has ended, and the cell keeps only a summary of it");
-            return Err(Refusal::new(
-                ErrorCode::Conflict,
-                message,
-                Some("`covey run FILE` creates it again"),
-            ));
+            return Err(Refusal::conflict(message, "`covey run FILE` creates it again"));
         }
         if !self.document.is_object() {
             let owner = &self.job.owner;

@@ -35,11 +35,7 @@ pub(super) struct Statement<'a> {
 }
 
 fn failed(why: impl std::fmt::Display) -> Refusal {
-    Refusal::new(
-        ErrorCode::Failed,
-        format_args!("the SQL process {why}"),
-        Some("try again, or ask another node: --node"),
-    )
+    Refusal::failed(format_args!("the SQL process {why}")).with_hint("try again, or ask another node: --node")
 }
 
 impl<'a> Statement<'a> {

@@ -95,13 +95,7 @@ pub(super) async fn list_again(
 async fn job_with_tasks(mut job: JobName, session: &Session) -> Result<(JobName, JobDetails), Failure> {
     let mut details: JobDetails = session.read(calls::ShowJob { job: job.clone() }).await?;
     if let Some(mut schedule) = details.schedule.take() {
-        let none = || {
-            Refusal::new(
-                ErrorCode::NotFound,
-                "it has no runs",
-                Some("`covey job trigger JOB` starts one now"),
-            )
-        };
+        let none = || Refusal::not_found("it has no runs", "`covey job trigger JOB` starts one now");
         job.name = schedule.runs.pop().ok_or_else(none)?.job;
         details = session.read(calls::ShowJob { job: job.clone() }).await?;
     }
