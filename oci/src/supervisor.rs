@@ -10,16 +10,17 @@ mod credentials;
 mod hold;
 mod hooks;
 
-use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::Path;
 use std::process::{self, Command, ExitCode};
 use std::time::{Duration, Instant};
+use std::{collections::BTreeMap, io};
 
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
 use serde::{Deserialize, Serialize};
+use sys::os::Context as _;
 
 use self::console::OpenConsole;
 use self::hooks::HookRunner;
@@ -118,12 +119,12 @@ pub struct NamedProcess {
 }
 
 impl NamedProcess {
-    fn to_command(&self) -> Result<Command, String> {
+    fn to_command(&self) -> io::Result<Command> {
         let mut command = command_from(&self.command)?;
         command.envs(&self.env);
         if let Some(workdir) = &self.workdir {
             if !Path::new(workdir).is_dir() {
-                return Err(format!("cannot be started: there is no directory {workdir}"));
+                return Err(io::Error::other(format!("cannot be started: there is no directory {workdir}")));
             }
             command.current_dir(workdir);
         }
@@ -133,7 +134,7 @@ impl NamedProcess {
         Ok(command)
     }
 
-    fn start(&self) -> Result<i32, String> {
+    fn start(&self) -> io::Result<i32> {
         spawn(self.to_command()?)
     }
 }
@@ -281,7 +282,7 @@ impl Supervisor {
                 side.begun = Instant::now();
                 match side.of.start() {
                     Ok(pid) => side.pid = Some(pid),
-                    Err(why) => side.schedule_restart(&why),
+                    Err(why) => side.schedule_restart(&why.to_string()),
                 }
             }
             let due = sides.iter().filter(|s| s.pid.is_none()).map(|s| s.due).min();
@@ -353,17 +354,14 @@ impl Supervisor {
         }
     }
 
-    fn start_main(&mut self, processes: &Processes) -> Result<i32, String> {
+    fn start_main(&mut self, processes: &Processes) -> io::Result<i32> {
         let mut command = command_from(&processes.main)?;
         if let Some(console) = processes.console {
-            let opened = console.open(&mut command);
-            self.console = Some(opened.map_err(|why| format!("cannot get its terminal or input: {why}"))?);
+            self.console = Some(console.open(&mut command).context("cannot get its terminal or input")?);
         }
         if let Some(credentials) = &processes.main_credentials {
             if let Some(console) = &self.console {
-                console
-                    .set_owner(credentials.uid)
-                    .map_err(|why| format!("cannot own its terminal or input: {why}"))?;
+                console.set_owner(credentials.uid).context("cannot own its terminal or input")?;
             }
             credentials.apply_to(&mut command);
         }
@@ -371,20 +369,20 @@ impl Supervisor {
     }
 }
 
-fn command_from(words: &[String]) -> Result<Command, String> {
-    let Some((program, args)) = words.split_first() else { return Err("has no command".into()) };
+fn command_from(words: &[String]) -> io::Result<Command> {
+    let (program, args) = words.split_first().ok_or_else(|| io::Error::other("has no command"))?;
     let mut command = Command::new(program);
     command.args(args);
     Ok(command)
 }
 
 /// Starts a process with no signals blocked, and returns its pid.
-fn spawn(mut command: Command) -> Result<i32, String> {
+fn spawn(mut command: Command) -> io::Result<i32> {
     let open = || Ok(sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)?);
     // SAFETY: the closure only makes a single system call between fork and exec.
     let child = unsafe { command.pre_exec(open) }.spawn();
     let program = command.get_program().to_string_lossy();
-    child.map(|child| child.id() as i32).map_err(|why| format!("cannot be started: {program}: {why}"))
+    child.map(|child| child.id() as i32).context(format_args!("cannot be started: {program}"))
 }
 
 impl Side {

@@ -26,9 +26,9 @@ pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) trait Controlled: Send + Sync {
     fn published(&self) -> &Published;
     fn update(&self, orders: &Orders);
-    fn verify(&self, mode: VerificationMode) -> Result<(), String>;
+    fn verify(&self, mode: VerificationMode) -> io::Result<()>;
     /// Flushes the copy, and accepts no more writes.
-    fn stop(&self) -> Result<(), String>;
+    fn stop(&self) -> io::Result<()>;
 }
 
 /// The latest status, which the agent can read without waiting for the disk.
@@ -87,7 +87,7 @@ pub(crate) fn serve(listener: &UnixListener, copy: &Arc<dyn Controlled>) -> ! {
 fn respond(stream: &UnixStream, copy: &dyn Controlled) -> io::Result<()> {
     stream.set_read_timeout(Some(READ_TIMEOUT))?;
     let call = files::read_line(stream)?;
-    let response = handle(&call, copy);
+    let response: Response = handle(&call, copy).map_err(|why| why.to_string());
     let sent = files::write_line(stream, &response);
     if call == Call::Stop && response.is_ok() {
         exit::now(&End::Stopped);
@@ -95,7 +95,7 @@ fn respond(stream: &UnixStream, copy: &dyn Controlled) -> io::Result<()> {
     sent
 }
 
-fn handle(call: &Call, copy: &dyn Controlled) -> Response {
+fn handle(call: &Call, copy: &dyn Controlled) -> io::Result<Status> {
     let Published { status, changed, .. } = copy.published();
     match call {
         Call::Status => {}

@@ -18,7 +18,10 @@ use std::{
 use mirror_core::{Stored, VerificationMode};
 use model::mirror::Progress;
 use nix::mount::{MntFlags, umount2};
-use sys::helper::{self, Helper};
+use sys::{
+    helper::{self, Helper},
+    os::Context as _,
+};
 
 use crate::{
     DROP_UNFLUSHED_VARIABLE, SUBCOMMAND, disk,
@@ -213,9 +216,7 @@ impl CopyDir {
         let stream = UnixStream::connect(format!("/proc/self/fd/{}/{}", dir.as_raw_fd(), files::SOCKET))?;
         stream.set_read_timeout(Some(timeout))?;
         files::write_line(&stream, call)?;
-        let response: Response = files::read_line(&stream).map_err(|error| {
-            io::Error::new(error.kind(), format!("the mirror process did not respond: {error}"))
-        })?;
+        let response: Response = files::read_line(&stream).context("the mirror process did not respond")?;
         response.map_err(io::Error::other)
     }
 }

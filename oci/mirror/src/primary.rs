@@ -240,19 +240,19 @@ impl Controlled for Shell {
         self.publish(&mut state);
     }
 
-    fn verify(&self, mode: VerificationMode) -> Result<(), String> {
+    fn verify(&self, mode: VerificationMode) -> io::Result<()> {
         let mut state = self.state.lock();
         let has_started = state.core.verify(mode);
         self.settle(&mut state);
         self.publish(&mut state);
-        has_started.then_some(()).ok_or_else(|| "the secondary is not in sync".into())
+        has_started.then_some(()).ok_or_else(|| io::Error::other("the secondary is not in sync"))
     }
 
-    fn stop(&self) -> Result<(), String> {
+    fn stop(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         self.progress.wait_while_for(&mut state, |state| state.users > 0, RELEASE_TIMEOUT);
         if state.users > 0 {
-            return Err("the disk image is still in use".into());
+            return Err(io::Error::other("the disk image is still in use"));
         }
         state.core.stop();
         self.settle(&mut state);

@@ -199,11 +199,11 @@ impl Controlled for Shell {
 
     fn update(&self, _: &Orders) {}
 
-    fn verify(&self, _: VerificationMode) -> Result<(), String> {
-        Err("only the primary can compare the copies".into())
+    fn verify(&self, _: VerificationMode) -> io::Result<()> {
+        Err(io::Error::other("only the primary can compare the copies"))
     }
 
-    fn stop(&self) -> Result<(), String> {
+    fn stop(&self) -> io::Result<()> {
         // No request may follow, so the lock is held until the process exits.
         mem::forget(self.state.lock());
         self.disk.flush().or_else(|error| exit::now(&End::DiskError(error.to_string())))

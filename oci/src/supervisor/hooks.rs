@@ -160,7 +160,7 @@ impl HookRunner {
             });
             match started {
                 Ok(pid) => self.running = Some(RunningHook { name: hook.name, pid }),
-                Err(why) => self.fail(&hook.name, &why),
+                Err(why) => self.fail(&hook.name, &why.to_string()),
             }
         }
         if self.running.is_none() {

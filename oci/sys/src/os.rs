@@ -4,7 +4,19 @@ use std::os::fd::{AsRawFd, FromRawFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
-use std::{fs, io};
+use std::{fmt, fs, io};
+
+/// Adds what was being done to an I/O error, which by itself names neither the file nor the operation.
+pub trait Context<T> {
+    /// Makes the error read "WHAT: ERROR", and keeps its kind.
+    fn context(self, what: impl fmt::Display) -> io::Result<T>;
+}
+
+impl<T> Context<T> for io::Result<T> {
+    fn context(self, what: impl fmt::Display) -> io::Result<T> {
+        self.map_err(|error| io::Error::new(error.kind(), format!("{what}: {error}")))
+    }
+}
 
 /// Turns a "not found" error into `Ok(None)`.
 pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
