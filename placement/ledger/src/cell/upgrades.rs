@@ -4,7 +4,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     sync::Arc,
 };
 
@@ -79,37 +78,21 @@ pub struct Upgrade {
 }
 
 /// Why an upgrade has failed. Nodes are given by their names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, derive_more::Display)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeFailure {
     /// The new agents on these nodes did not pass their watch in time.
+    #[display("{}: no agent became healthy within {} minutes", list(open), timeout_ms / 60_000)]
     TimedOut { open: Vec<String>, timeout_ms: u64 },
     /// A node could not switch to the new binary. `why` quotes its report.
+    #[display("{node}: {why}")]
     NodeFailed { node: String, why: String },
     /// These nodes neither report to the placer nor are known to be gone.
+    #[display("{}: no report has reached the placer", list(unsure))]
     NoReport { unsure: Vec<String> },
     /// Restarting the voter `next` would break the quorum, because other voters are away.
+    #[display("while {next} restarts, the voters would have no majority without {}", list(away))]
     NoMajority { next: String, away: Vec<String> },
-}
-
-impl fmt::Display for UpgradeFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TimedOut { open, timeout_ms } => {
-                let open = list(open);
-                write!(f, "{open}: no agent became healthy within {} minutes", timeout_ms / 60_000)
-            }
-            Self::NodeFailed { node, why } => write!(f, "{node}: {why}"),
-            Self::NoReport { unsure } => {
-                let unsure = list(unsure);
-                write!(f, "{unsure}: no report has reached the placer")
-            }
-            Self::NoMajority { next, away } => {
-                let away = list(away);
-                write!(f, "while {} restarts, the voters would have no majority without {away}", next)
-            }
-        }
-    }
 }
 
 /// The nodes that are currently switching binaries.

@@ -47,7 +47,8 @@ pub enum UpdateCause {
 }
 
 /// The task for which an update was waiting when its deadline passed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, derive_more::Display)]
+#[display("{name}/{index}: {}", reason.as_deref().unwrap_or("it is not ready"))]
 pub struct StuckTask {
     /// The name of its job.
     pub name: String,
@@ -113,13 +114,6 @@ impl fmt::Display for UpdateCause {
             Self::RolledBack { by } => write!(f, "{by} requested a rollback"),
             Self::RolledBackTo { by, number } => write!(f, "{by} rolled back to version {}", number),
         }
-    }
-}
-
-impl fmt::Display for StuckTask {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reason = self.reason.as_deref().unwrap_or("it is not ready");
-        write!(f, "{}/{}: {reason}", self.name, self.index)
     }
 }
 
