@@ -139,6 +139,12 @@ impl Refusal {
         Refusal { hint: Some(truncate(hint.to_string(), MAX_REFUSAL_BYTES)), ..self }
     }
 
+    /// Appends the hint to the message, for a place that shows only one text.
+    pub fn with_inline_hint(mut self) -> Self {
+        self.message.extend(self.hint.take().map(|hint| format!("; {hint}")));
+        self
+    }
+
     /// There is no such job.
     pub fn no_job(key: &JobKey) -> Self {
         Refusal::not_found(format_args!("there is no job {key}"), "`covey ps` lists the jobs")

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::cron::Calendar;
+use super::cron::{BadCron, Calendar};
 
 /// The keys of a job that a [`BackupPolicy`] is read from.
 pub(crate) const BACKUP_KEYS: [&str; 2] = ["backup", "before_backup"];
@@ -47,12 +47,12 @@ impl BackupSchedule {
     /// Parses the schedule.
     ///
     /// # Errors
-    /// Returns a message for the user if the schedule is invalid or never fires.
-    pub fn calendar(&self) -> Result<Calendar, String> {
+    /// Fails if the schedule is invalid or never fires.
+    pub fn calendar(&self) -> Result<Calendar, BadCron> {
         if self.0.len() > MAX_SCHEDULE_BYTES {
-            return Err(format!("it is longer than {MAX_SCHEDULE_BYTES} bytes"));
+            return Err(BadCron::TooLong(MAX_SCHEDULE_BYTES));
         }
         let calendar = Calendar::new(self.0.parse()?, "UTC").filter(|calendar| calendar.next(0).is_some());
-        calendar.ok_or_else(|| "none of its months has that day".to_string())
+        calendar.ok_or(BadCron::Never)
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     net::Ipv6Addr,
     sync::Arc,
 };
@@ -323,7 +322,8 @@ pub enum Source {
 }
 
 /// A directory that an NFS server exports. It is displayed as `SERVER:/PATH`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, derive_more::Display)]
+#[display("{server}:{export}")]
 pub struct NfsShare {
     /// A host name, an IPv4 address, or an IPv6 address in brackets.
     pub server: String,
@@ -370,12 +370,6 @@ impl NfsShare {
         let written =
             self.options.iter().rev().find_map(|option| option.strip_prefix("port=")?.parse::<u16>().ok());
         written.filter(|port| *port != 0).unwrap_or(Self::DEFAULT_PORT)
-    }
-}
-
-impl fmt::Display for NfsShare {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.server, self.export)
     }
 }
 

@@ -10,6 +10,7 @@ use jiff::{
 };
 
 use super::quantity::parse_duration;
+use crate::ids::BadId;
 
 const NAMED: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),
@@ -49,21 +50,42 @@ pub struct Fields {
     either_day: bool,
 }
 
-impl FromStr for Cron {
-    /// An error message for the user.
-    type Err = String;
+/// Why a schedule is not valid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BadCron {
+    #[error(transparent)]
+    Duration(#[from] BadId),
+    #[error("the interval must be whole seconds, from 1s to 24h")]
+    Interval,
+    #[error("the supported shortcuts are @hourly, @daily, @weekly, @monthly, @yearly and `@every 10m`")]
+    Shortcut,
+    #[error("it has six fields instead of five; for seconds write `@every 1s`")]
+    SixFields,
+    #[error("it must have five fields")]
+    FieldCount,
+    #[error("the {what} must be from {min} to {max}, not `{text}`")]
+    Value { what: &'static str, min: usize, max: usize, text: String },
+    #[error("the step of the {what} must be from 1 to {max}")]
+    Step { what: &'static str, max: usize },
+    #[error("the range `{0}` ends before it begins")]
+    Backwards(String),
+    #[error("it is longer than {0} bytes")]
+    TooLong(usize),
+    #[error("none of its months has that day")]
+    Never,
+}
 
-    fn from_str(text: &str) -> Result<Cron, String> {
+impl FromStr for Cron {
+    type Err = BadCron;
+
+    fn from_str(text: &str) -> Result<Cron, BadCron> {
         let text = NAMED.iter().find(|(name, _)| *name == text).map_or(text, |(_, fields)| fields);
         match text.split_whitespace().collect::<Vec<_>>()[..] {
-            ["@every", interval] => match parse_duration(interval).map_err(|bad| bad.to_string())? {
+            ["@every", interval] => match parse_duration(interval)? {
                 ms if INTERVAL_RANGE_MS.contains(&ms) && ms % 1000 == 0 => Ok(Cron::Every(ms)),
-                _ => Err("the interval must be whole seconds, from 1s to 24h".into()),
+                _ => Err(BadCron::Interval),
             },
-            [word, ..] if word.starts_with('@') => Err(
-                "the supported shortcuts are @hourly, @daily, @weekly, @monthly, @yearly and `@every 10m`"
-                    .into(),
-            ),
+            [word, ..] if word.starts_with('@') => Err(BadCron::Shortcut),
             [minute, hour, day, month, weekday] => Ok(Cron::Fields(Fields {
                 minutes: field(minute, "minute", 0..=59, &[])?,
                 hours: field(hour, "hour", 0..=23, &[])?,
@@ -73,27 +95,30 @@ impl FromStr for Cron {
                 weekdays: field(weekday, "weekday", 0..=7, &WEEKDAYS).map(|bits| bits | bits >> 7)?,
                 either_day: !day.starts_with('*') && !weekday.starts_with('*'),
             })),
-            [_, _, _, _, _, _] => {
-                Err("it has six fields instead of five; for seconds write `@every 1s`".into())
-            }
-            _ => Err("it must have five fields".into()),
+            [_, _, _, _, _, _] => Err(BadCron::SixFields),
+            _ => Err(BadCron::FieldCount),
         }
     }
 }
 
 /// Parses a list of `*`, `N` and `N-M`, each with an optional `/STEP`.
-fn field(text: &str, what: &str, range: RangeInclusive<usize>, names: &[&str]) -> Result<u64, String> {
+fn field(
+    text: &str,
+    what: &'static str,
+    range: RangeInclusive<usize>,
+    names: &[&str],
+) -> Result<u64, BadCron> {
     let min = *range.start();
     let max = *range.end();
     let value = |text: &str| {
         let named = names.iter().position(|name| name.eq_ignore_ascii_case(text)).map(|at| min + at);
         let value = named.or_else(|| text.parse().ok()).filter(|value| range.contains(value));
-        value.ok_or_else(|| format!("the {what} must be from {min} to {max}, not `{text}`"))
+        value.ok_or_else(|| BadCron::Value { what, min, max, text: text.into() })
     };
     text.split(',').try_fold(0, |bits, item| {
         let (values, step) = item.split_once('/').unwrap_or((item, "1"));
         let step = step.parse().ok().filter(|step| (1..=max).contains(step));
-        let step = step.ok_or_else(|| format!("the step of the {what} must be from 1 to {max}"))?;
+        let step = step.ok_or(BadCron::Step { what, max })?;
         let (first, last) = match values.split_once('-') {
             Some((first, last)) => (value(first)?, value(last)?),
             None if values == "*" => (min, max),
@@ -103,7 +128,7 @@ fn field(text: &str, what: &str, range: RangeInclusive<usize>, names: &[&str]) -
         // In a range such as `fri-sun`, Sunday counts as 7.
         let last = if names == WEEKDAYS && last == 0 && first > 0 { max } else { last };
         if first > last {
-            return Err(format!("the range `{values}` ends before it begins"));
+            return Err(BadCron::Backwards(values.into()));
         }
         Ok((first..=last).step_by(step).fold(bits, |bits, value| bits | 1 << value))
     })

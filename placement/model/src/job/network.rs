@@ -2,8 +2,9 @@
 //!
 //! A task reaches a job if the two share a network, or if the job allows the task's owner or stack.
 
-use std::{collections::BTreeSet, fmt, str::FromStr};
+use std::{collections::BTreeSet, str::FromStr};
 
+use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -73,14 +74,16 @@ impl Group {
 }
 
 /// An entry of a job's `allow`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Allowed {
     /// `*`: every task of the cell.
+    #[display("*")]
     Everyone,
     /// `bob`: every task of an owner, including those in their stacks.
     Owner(String),
     /// `ann/shop`: the tasks of one stack.
+    #[display("{owner}/{stack}")]
     Stack { owner: String, stack: String },
 }
 
@@ -103,28 +106,22 @@ impl Allowed {
     }
 }
 
-impl fmt::Display for Allowed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Allowed::Everyone => f.write_str("*"),
-            Allowed::Owner(owner) => f.write_str(owner),
-            Allowed::Stack { owner, stack } => write!(f, "{owner}/{stack}"),
-        }
-    }
-}
+/// An entry of `allow` that has none of the valid forms. The text completes a sentence that begins with the key.
+#[derive(Debug, thiserror::Error)]
+#[error("must be OWNER, OWNER/STACK or \"*\", not `{0}`")]
+pub struct BadAllowed(String);
 
 impl FromStr for Allowed {
-    /// Completes a sentence that begins with the key.
-    type Err = String;
+    type Err = BadAllowed;
 
-    fn from_str(text: &str) -> Result<Allowed, String> {
+    fn from_str(text: &str) -> Result<Allowed, BadAllowed> {
         match text.split_once('/') {
             None if text == "*" => Ok(Allowed::Everyone),
             None if name::is_label(text) => Ok(Allowed::Owner(text.to_string())),
             Some((owner, stack)) if name::is_label(owner) && name::is_label(stack) => {
                 Ok(Allowed::Stack { owner: owner.to_string(), stack: stack.to_string() })
             }
-            _ => Err(format!("must be OWNER, OWNER/STACK or \"*\", not `{text}`")),
+            _ => Err(BadAllowed(text.into())),
         }
     }
 }

@@ -33,35 +33,48 @@ pub enum MatchOp {
 const OPS: [(&str, MatchOp); 4] =
     [("=~", MatchOp::Matches), ("!~", MatchOp::NotMatches), ("!=", MatchOp::NotEqual), ("=", MatchOp::Equal)];
 
+/// A syntax error. Its text is the rest of a sentence whose subject is the selector.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BadSelector {
+    #[error("must begin with the name of a metric")]
+    NoMetric,
+    #[error("must have names of labels between `{{` and `}}`")]
+    NoLabel,
+    #[error("must have =, !=, =~ or !~ after `{0}`")]
+    NoOperator(String),
+    #[error("must have a value in quotes for `{0}`")]
+    NoValue(String),
+    #[error("must have `,` or `}}` after the value of `{0}`")]
+    NoSeparator(String),
+    #[error("has an invalid regular expression for `{label}`: `{value}`")]
+    Regex { label: String, value: String },
+    #[error("must end before `{0}`")]
+    Trailing(String),
+}
+
 impl Selector {
     /// Parses a user's selector and validates its regular expressions.
-    ///
-    /// # Errors
-    /// Describes the syntax error, as the rest of a sentence whose subject is the selector.
-    pub fn parse(text: &str) -> Result<Selector, String> {
+    pub fn parse(text: &str) -> Result<Selector, BadSelector> {
         let (selector, rest) = Selector::read(text.trim())?;
         if !rest.trim().is_empty() {
-            return Err(format!("must end before `{}`", rest.trim()));
+            return Err(BadSelector::Trailing(rest.trim().into()));
         }
         for LabelMatcher { label, op, value } in &selector.labels {
             // Check only the syntax. The size of a compiled expression depends on the library version, and
             // all voters must accept the same documents. Resolving Unicode classes would also add
             // milliseconds to each ledger change.
             if matches!(op, MatchOp::Matches | MatchOp::NotMatches) && Parser::new().parse(value).is_err() {
-                return Err(format!("has an invalid regular expression for `{label}`: `{value}`"));
+                return Err(BadSelector::Regex { label: label.clone(), value: value.clone() });
             }
         }
         Ok(selector)
     }
 
     /// Parses a selector or a series at the start of `text`, and returns it with the remaining text.
-    ///
-    /// # Errors
-    /// Describes the syntax error, as the rest of a sentence whose subject is the selector.
-    pub fn read(text: &str) -> Result<(Selector, &str), String> {
+    pub fn read(text: &str) -> Result<(Selector, &str), BadSelector> {
         let (metric, rest) = name(text);
         if metric.is_empty() {
-            return Err("must begin with the name of a metric".to_string());
+            return Err(BadSelector::NoMetric);
         }
         let mut selector = Selector { metric: metric.to_string(), labels: Vec::new() };
         let Some(mut inner) = rest.trim_start().strip_prefix('{') else { return Ok((selector, rest)) };
@@ -72,19 +85,19 @@ impl Selector {
             }
             let (label, rest) = name(inner);
             if label.is_empty() {
-                return Err("must have names of labels between `{` and `}`".to_string());
+                return Err(BadSelector::NoLabel);
             }
             let rest = rest.trim_start();
             let found = OPS.iter().find_map(|(sign, op)| Some((*op, rest.strip_prefix(sign)?)));
-            let (op, rest) = found.ok_or_else(|| format!("must have =, !=, =~ or !~ after `{label}`"))?;
-            let (value, rest) = quoted(rest.trim_start())
-                .ok_or_else(|| format!("must have a value in quotes for `{label}`"))?;
+            let (op, rest) = found.ok_or_else(|| BadSelector::NoOperator(label.into()))?;
+            let (value, rest) =
+                quoted(rest.trim_start()).ok_or_else(|| BadSelector::NoValue(label.into()))?;
             selector.labels.push(LabelMatcher { label: label.to_string(), op, value });
             let rest = rest.trim_start();
             inner = match rest.strip_prefix(',') {
                 Some(rest) => rest,
                 None if rest.starts_with('}') => rest,
-                None => return Err(format!("must have `,` or `}}` after the value of `{label}`")),
+                None => return Err(BadSelector::NoSeparator(label.into())),
             };
         }
     }
@@ -159,7 +172,7 @@ mod tests {
             ("a{code=~\"(5\"}", "has an invalid regular expression for `code`: `(5`"),
             ("a / b", "must end before `/ b`"),
         ] {
-            assert_eq!(Selector::parse(text).unwrap_err(), why, "{text}");
+            assert_eq!(Selector::parse(text).unwrap_err().to_string(), why, "{text}");
         }
     }
 
