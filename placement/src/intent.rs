@@ -17,8 +17,10 @@ use std::{
 use ledger::{Freeze, JobRecord, Ledger, Recoveries, Update, UpdateState, Volumes};
 use model::{
     change::Change,
+    error::Refusal,
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
     image::is_same_value,
+    job::DocumentError,
     job::{
         Job, Kind, Template,
         update::{ProxyGate, Stage},
@@ -64,7 +66,7 @@ pub struct DesiredJob {
     /// The job's record, shared with the ledger.
     pub record: Arc<JobRecord>,
     /// The current version, or the error from parsing its document.
-    pub job: Result<Arc<Job>, String>,
+    pub job: Result<Arc<Job>, DocumentError>,
     changes: Changes,
     /// During an update, the old version that unreleased indexes keep.
     settled: Option<SettledVersion>,
@@ -85,7 +87,7 @@ pub struct DesiredJob {
 struct SettledVersion {
     version: Version,
     images: BTreeMap<String, String>,
-    job: Result<Arc<Job>, String>,
+    job: Result<Arc<Job>, DocumentError>,
     changes: Changes,
 }
 
@@ -217,7 +219,7 @@ impl Intent {
 impl DesiredJob {
     /// Reads a job's record and compares its versions. A parse error is stored in the `job` field.
     pub fn read(key: &JobKey, record: &Arc<JobRecord>) -> DesiredJob {
-        let mut job = record.job().map_err(|error| error.to_string());
+        let mut job = record.job();
         // A scheduled job has no tasks itself. Only its runs do.
         if record.schedule.is_some()
             && let Ok(job) = &mut job
@@ -226,7 +228,6 @@ impl DesiredJob {
         }
         let settled = record.rollback_target().map(|old| {
             let job = old.document.job().and_then(|old| Ok(Arc::new(old.with_settings_of(&*record.job()?))));
-            let job = job.map_err(|error| error.to_string());
             let changes = changes(key, record, old.version, &job, &old.images);
             SettledVersion { version: old.version, images: old.images.clone(), job, changes }
         });
@@ -237,7 +238,7 @@ impl DesiredJob {
     }
 
     /// Creates a job without information about its other versions.
-    fn new(key: JobKey, record: Arc<JobRecord>, job: Result<Arc<Job>, String>) -> DesiredJob {
+    fn new(key: JobKey, record: Arc<JobRecord>, job: Result<Arc<Job>, DocumentError>) -> DesiredJob {
         let (changes, settled, newest, next_run_ms, moved_ports) = Default::default();
         DesiredJob { key, record, job, changes, settled, newest, passed: true, next_run_ms, moved_ports }
     }
@@ -342,7 +343,7 @@ impl DesiredJob {
     ///
     /// # Errors
     /// Returns the parse error if the document cannot be read.
-    pub fn job_of(&self, index: u32) -> Result<&Job, &String> {
+    pub fn job_of(&self, index: u32) -> Result<&Job, &DocumentError> {
         self.settled(index).map_or(&self.job, |settled| &settled.job).as_deref()
     }
 
@@ -361,11 +362,11 @@ impl DesiredJob {
     ///
     /// # Errors
     /// Returns a message for the user if an image has no digest or the document cannot be read.
-    pub fn spec(&self, index: u32) -> Result<TaskSpec, String> {
+    pub fn spec(&self, index: u32) -> Result<TaskSpec, Refusal> {
         let images = self.images_of(index);
         let job = self.job_of(index).map_err(Clone::clone)?;
         let mut spec =
-            job.task_spec(index, &self.key, images, self.restart_at(index)).map_err(|e| e.to_string())?;
+            job.task_spec(index, &self.key, images, self.restart_at(index)).map_err(Refusal::invalid)?;
         self.size(index, &mut spec);
         if let Some(attempt) = &mut spec.gang {
             attempt.number = self.record.gang_attempt();

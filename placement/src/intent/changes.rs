@@ -9,7 +9,7 @@ use ledger::{JobRecord, VersionRecord};
 use model::{
     change::{Change, required_change},
     ids::{JobKey, Version},
-    job::Job,
+    job::{DocumentError, Job},
 };
 
 use super::{Changed, Changes};
@@ -19,7 +19,7 @@ pub(super) fn changes(
     key: &JobKey,
     record: &JobRecord,
     to: Version,
-    job: &Result<Arc<Job>, String>,
+    job: &Result<Arc<Job>, DocumentError>,
     images: &BTreeMap<String, String>,
 ) -> Changes {
     let Ok(new) = job else { return Changes::new() };

@@ -242,7 +242,8 @@ fn offer(
     let version = now.wanted.version(index);
     let free = rooms.entry(alloc.generation).or_insert_with(|| free_in(node, alloc, None));
     fits(alloc, free, &job.template(index).request)?;
-    let mut spec = now.wanted.spec(index).map_err(|why| Obstacle::everywhere(Infeasible::Job(why)))?;
+    let mut spec =
+        now.wanted.spec(index).map_err(|why| Obstacle::everywhere(Infeasible::Job(why.message)))?;
     if let Some(refusal) = node.refusal(key, version, spec.restart_at, now.cell.view.now_ms) {
         return Err(Obstacle::on(Infeasible::Refused(refusal.reason.clone()), &node.name));
     }

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
+    error::Refusal,
     image::ARCH,
     job::Job,
     obstacle::{FrozenStep, Infeasible, Obstacle},
@@ -52,7 +53,7 @@ pub(crate) struct Request<'a> {
 }
 
 /// Builds the specification of the next copy of an index. `must_leave` means that it cannot run where its present copy is.
-fn sized_spec(now: &JobProgress<'_>, index: u32, must_leave: bool) -> Result<TaskSpec, String> {
+fn sized_spec(now: &JobProgress<'_>, index: u32, must_leave: bool) -> Result<TaskSpec, Refusal> {
     let key = now.wanted.task(index);
     let mut spec = now.wanted.spec(index)?;
     if spec.sizing.automatic.is_empty() {
@@ -90,8 +91,9 @@ impl<'a> Request<'a> {
         let wanted = now.wanted;
         let table = &nodes.table;
         let unusable = |why| Arc::new(Vec::from([Obstacle::everywhere(Infeasible::Job(why))]));
-        let spec = Arc::new(sized_spec(now, index, failed_on.is_some()).map_err(unusable)?);
-        let job = wanted.job_of(index).map_err(|why| unusable(why.clone()))?;
+        let spec =
+            Arc::new(sized_spec(now, index, failed_on.is_some()).map_err(|why| unusable(why.message))?);
+        let job = wanted.job_of(index).map_err(|why| unusable(why.to_string()))?;
         let key = wanted.task(index);
         let task = job.template(index);
         let search = nodes.search(job, task, &spec);

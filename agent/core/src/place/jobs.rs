@@ -113,7 +113,8 @@ impl Active {
     fn job_state(&self, wanted: &DesiredJob, rows: &[TaskRow]) -> (JobState, Option<String>) {
         let record = &wanted.record;
         if let Err(why) = &wanted.job {
-            return (if record.stopped { JobState::Stopped } else { JobState::Blocked }, Some(why.clone()));
+            let state = if record.stopped { JobState::Stopped } else { JobState::Blocked };
+            return (state, Some(why.to_string()));
         }
         if record.is_finished() {
             return match record.failure_text() {

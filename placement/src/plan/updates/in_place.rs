@@ -36,7 +36,7 @@ pub(crate) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
         let mut spec = match wanted.spec(index) {
             Ok(spec) => spec,
             Err(why) => {
-                plan.block(key, Obstacle::everywhere(Infeasible::Job(why)));
+                plan.block(key, Obstacle::everywhere(Infeasible::Job(why.message)));
                 continue;
             }
         };

@@ -49,7 +49,7 @@ impl Active {
     fn status_of(&self, wanted: &DesiredJob) -> RolloutStatus {
         let job = match &wanted.job {
             Ok(job) => job,
-            Err(why) => return RolloutStatus::Failed(why.clone()),
+            Err(why) => return RolloutStatus::Failed(why.to_string()),
         };
         let record = &wanted.record;
         if job.kind == Kind::Batch {
