@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::{anyhow, bail};
 use serde_json::Value;
 
 use crate::message::{Problem, problem};
@@ -25,13 +26,13 @@ impl Arguments {
         name: &str,
         default: Option<Value>,
         among: Option<Vec<Value>>,
-    ) -> Result<Value, String> {
+    ) -> anyhow::Result<Value> {
         let like = default.as_ref().or(among.as_ref().and_then(|among| among.first()));
         let value = match self.given.get(name) {
             Some(text) => parse(text, like)
-                .ok_or_else(|| format!("the argument {name} must be {}, not `{text}`", kind(like)))?,
+                .ok_or_else(|| anyhow!("the argument {name} must be {}, not `{text}`", kind(like)))?,
             None => {
-                default.ok_or_else(|| format!("the argument {name} is missing: add --set {name}=VALUE"))?
+                default.ok_or_else(|| anyhow!("the argument {name} is missing: add --set {name}=VALUE"))?
             }
         };
         if let Some(among) = &among {
@@ -41,7 +42,7 @@ impl Arguments {
             {
                 let known = among.iter().map(text_of).collect::<Vec<_>>().join(", ");
                 let value = text_of(&value);
-                return Err(format!("the argument {name} must be one of {known}, not `{value}`"));
+                bail!("the argument {name} must be one of {known}, not `{value}`");
             }
             self.selectors.insert(name.to_owned());
         }

@@ -33,20 +33,21 @@ fn receive<T: DeserializeOwned>() -> Option<T> {
     serde_json::from_str(&io::stdin().lines().next()?.ok()?).ok()
 }
 
-fn ask<T: DeserializeOwned>(question: &Question) -> Result<T, String> {
-    send(&mut io::stdout(), question).map_err(|error| error.to_string())?;
-    receive().unwrap_or_else(|| Err("covey has ended".to_owned()))
+fn ask<T: DeserializeOwned>(question: &Question) -> io::Result<T> {
+    send(&mut io::stdout(), question)?;
+    // The parent sends an error as its text.
+    receive().unwrap_or_else(|| Err("covey has ended".to_owned())).map_err(io::Error::other)
 }
 
 /// The parent, at the other end of standard input and output.
 struct Parent;
 
 impl Host for Parent {
-    fn read(&self, path: &str, from: &str) -> Result<Source, String> {
+    fn read(&self, path: &str, from: &str) -> io::Result<Source> {
         ask(&Question::Read { path: path.to_owned(), from: from.to_owned() })
     }
 
-    fn cell(&self) -> Result<CellFacts, String> {
+    fn cell(&self) -> io::Result<CellFacts> {
         ask(&Question::Cell)
     }
 

@@ -5,6 +5,7 @@ mod builtins;
 use std::{
     cell::{Cell, OnceCell, RefCell},
     collections::{BTreeMap, HashMap},
+    io,
 };
 
 use model::job::{Job, document::reject_removed_keys};
@@ -36,9 +37,9 @@ const TEST_PREFIX: &str = "test_";
 /// An evaluation's interface to the outside world.
 pub(crate) trait Host {
     /// Reads the file that `from` loads as `path`. The error text is meant to follow "cannot read PATH".
-    fn read(&self, path: &str, from: &str) -> Result<Source, String>;
+    fn read(&self, path: &str, from: &str) -> io::Result<Source>;
     /// Queries the cell. The error text is meant to follow "cannot ask the cell".
-    fn cell(&self) -> Result<CellFacts, String>;
+    fn cell(&self) -> io::Result<CellFacts>;
     fn print(&self, text: &str);
 }
 
@@ -254,7 +255,7 @@ impl Run<'_> {
 
     /// Adds a job, and records a problem if it is invalid. `calls` is the call stack of `job()`, innermost
     /// first.
-    pub(crate) fn add_job(&self, document: Map<String, Json>, calls: &[FileSpan]) -> Result<(), String> {
+    pub(crate) fn add_job(&self, document: Map<String, Json>, calls: &[FileSpan]) -> anyhow::Result<()> {
         let mut state = self.state.borrow_mut();
         let name = document.get("name").and_then(Json::as_str).unwrap_or("?").to_owned();
         let is_known = state.jobs.iter().any(|job| job.get("name").and_then(Json::as_str) == Some(&name));
@@ -263,11 +264,9 @@ impl Run<'_> {
             let (place, calls) = locate(calls, &error);
             let message = format!("job `{name}`: {}", error.message);
             state.problems.push(Problem { message, hint: error.hint, place, calls });
-            if state.problems.len() >= MAX_PROBLEMS {
-                return Err("more errors are not shown".into());
-            }
+            anyhow::ensure!(state.problems.len() < MAX_PROBLEMS, "more errors are not shown");
         } else if is_known {
-            return Err(format!("there are two jobs with the name {name}"));
+            anyhow::bail!("there are two jobs with the name {name}");
         }
         if let Json::Object(document) = value {
             state.jobs.push(document);

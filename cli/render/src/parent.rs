@@ -39,7 +39,7 @@ pub struct Found {
 #[derive(Debug, thiserror::Error)]
 pub enum Failed {
     #[error("cannot read {file}: {why}")]
-    Read { file: String, why: String },
+    Read { file: String, why: io::Error },
     #[error("cannot start a process for the evaluation: {0}")]
     Start(#[source] io::Error),
 }
@@ -54,7 +54,7 @@ pub fn render(
     file: &Path,
     arguments: BTreeMap<String, String>,
     test: bool,
-    cell: &mut dyn FnMut() -> Result<CellFacts, String>,
+    cell: &mut dyn FnMut() -> io::Result<CellFacts>,
     print: &mut dyn FnMut(&str),
 ) -> Result<Found, Failed> {
     let unreadable = |why| Failed::Read { file: file.display().to_string(), why };
@@ -115,7 +115,7 @@ fn serve(
     from: ChildStdout,
     request: &Request,
     sources: &mut Sources,
-    cell: &mut dyn FnMut() -> Result<CellFacts, String>,
+    cell: &mut dyn FnMut() -> io::Result<CellFacts>,
     print: &mut dyn FnMut(&str),
 ) -> io::Result<Rendered> {
     send(&mut to, request)?;
@@ -130,8 +130,10 @@ fn serve(
             _ => ErrorKind::InvalidData,
         })?;
         match question {
-            Question::Read { path, from } => send(&mut to, &sources.read(&path, &from))?,
-            Question::Cell => send(&mut to, &cell())?,
+            Question::Read { path, from } => {
+                send(&mut to, &sources.read(&path, &from).map_err(|why| why.to_string()))?
+            }
+            Question::Cell => send(&mut to, &cell().map_err(|why| why.to_string()))?,
             Question::Print(text) => print(&text),
             Question::Done(rendered) => return Ok(rendered),
         }

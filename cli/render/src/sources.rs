@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::Read,
+    io::{self, Read},
     path::{Path, PathBuf},
 };
 
@@ -28,8 +28,8 @@ impl Sources {
     ///
     /// # Errors
     /// The error text is meant to follow "cannot read FILE".
-    pub(crate) fn open(first: &Path) -> Result<(Sources, Source), String> {
-        let real = fs::canonicalize(first).map_err(|error| error.to_string())?;
+    pub(crate) fn open(first: &Path) -> io::Result<(Sources, Source)> {
+        let real = fs::canonicalize(first)?;
         let root = real.parent().unwrap_or(Path::new("/")).to_owned();
         // If `first` is a link to a file elsewhere, use the folder of the link's target.
         let is_here = fs::canonicalize(folder(first)).is_ok_and(|folder| folder == root);
@@ -44,7 +44,7 @@ impl Sources {
     ///
     /// # Errors
     /// The error text is meant to follow "cannot read FILE".
-    pub(crate) fn read(&mut self, path: &str, from: &str) -> Result<Source, String> {
+    pub(crate) fn read(&mut self, path: &str, from: &str) -> io::Result<Source> {
         let wanted = match path.strip_prefix("//") {
             Some(path) => self.root.join(path.trim_start_matches('/')),
             None => {
@@ -52,32 +52,31 @@ impl Sources {
                 self.root.join(folder(from.strip_prefix(&self.shown).unwrap_or(from))).join(path)
             }
         };
-        let real = fs::canonicalize(wanted).map_err(|error| error.to_string())?;
-        self.read_at(&real)
+        self.read_at(&fs::canonicalize(wanted)?)
     }
 
-    fn read_at(&mut self, real: &Path) -> Result<Source, String> {
+    fn read_at(&mut self, real: &Path) -> io::Result<Source> {
         let Ok(inside) = real.strip_prefix(&self.root) else {
-            return Err(format!("it is outside of the folder of the first file, {}", self.root.display()));
+            let root = self.root.display();
+            return Err(io::Error::other(format!("it is outside of the folder of the first file, {root}")));
         };
         let name = self.shown.join(inside).display().to_string();
         if let Some(known) = self.files.iter().find(|file| file.name == name) {
             return Ok(known.clone());
         }
         if self.files.len() >= MAX_FILES {
-            return Err(format!("there are more than {MAX_FILES} files"));
+            return Err(io::Error::other(format!("there are more than {MAX_FILES} files")));
         }
         // Reading from a pipe could block forever.
         if !fs::metadata(real).is_ok_and(|about| about.is_file()) {
-            return Err("it is not a file".to_owned());
+            return Err(io::Error::other("it is not a file"));
         }
         let mut bytes = Vec::new();
-        let read = File::open(real).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
-        read.map_err(|error| error.to_string())?;
+        File::open(real)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
         if bytes.len() as u64 > MAX_FILE_BYTES {
-            return Err(format!("it is larger than {} KiB", MAX_FILE_BYTES >> 10));
+            return Err(io::Error::other(format!("it is larger than {} KiB", MAX_FILE_BYTES >> 10)));
         }
-        let text = String::from_utf8(bytes).map_err(|_| "it is not valid UTF-8".to_owned())?;
+        let text = String::from_utf8(bytes).map_err(|_| io::Error::other("it is not valid UTF-8"))?;
         let source = Source { name, text };
         self.files.push(source.clone());
         Ok(source)

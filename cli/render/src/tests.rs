@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
-use std::{cell::RefCell, collections::BTreeMap, thread};
+use std::{cell::RefCell, collections::BTreeMap, io, thread};
 
 use serde_json::{Value, json};
 
@@ -15,12 +15,12 @@ use crate::{
 struct Files(BTreeMap<&'static str, &'static str>, RefCell<Vec<String>>);
 
 impl Host for Files {
-    fn read(&self, path: &str, _: &str) -> Result<Source, String> {
-        let text = self.0.get(path).ok_or("there is no such file")?;
+    fn read(&self, path: &str, _: &str) -> io::Result<Source> {
+        let text = self.0.get(path).ok_or_else(|| io::Error::other("there is no such file"))?;
         Ok(Source { name: path.to_owned(), text: (*text).to_owned() })
     }
 
-    fn cell(&self) -> Result<CellFacts, String> {
+    fn cell(&self) -> io::Result<CellFacts> {
         let zones = [("a".to_owned(), 2), ("b".to_owned(), 1)].into();
         Ok(CellFacts { name: "ic".into(), labels: [("zone".to_owned(), zones)].into() })
     }

@@ -48,7 +48,7 @@ pub trait Disk {
     fn is_directory(&self, path: &Path) -> Option<bool>;
     /// Returns the `task.files` entries that make a file or directory appear at `target`. The error is a
     /// complete sentence.
-    fn entries(&self, path: &Path, target: &str) -> Result<Vec<Value>, String>;
+    fn entries(&self, path: &Path, target: &str) -> io::Result<Vec<Value>>;
     /// Returns the `NAME@DIGEST` of an image that contains a file or directory at `target`. If no such image
     /// exists yet, the new one is called `name`.
     fn image(&self, path: &Path, target: &str, name: &str) -> io::Result<String>;

@@ -6,9 +6,13 @@ use model::job::{
     PathSegment,
     keys::{Form, JOB, Keys},
 };
+use serde::ser::Error as _;
 use serde_json::{Map, Number, Value};
 use serde_spanned::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::{
+    de::{DeTable, DeValue},
+    ser::Error,
+};
 
 use crate::{error::TextError, spans::SpanTree};
 
@@ -43,13 +47,13 @@ pub fn key(text: &str) -> Option<Vec<String>> {
 ///
 /// # Errors
 /// Fails if the document contains a null, which TOML cannot represent.
-pub fn to_toml(document: &Map<String, Value>) -> Result<String, String> {
-    toml::to_string(&table(document, Some(&JOB))?).map_err(|why| why.to_string())
+pub fn to_toml(document: &Map<String, Value>) -> Result<String, Error> {
+    toml::to_string(&table(document, Some(&JOB))?)
 }
 
 /// Converts a map to a TOML table in the order of `keys`. Simple values come first, because TOML requires
 /// them before any tables.
-fn table(map: &Map<String, Value>, keys: Option<&Keys>) -> Result<toml::Table, String> {
+fn table(map: &Map<String, Value>, keys: Option<&Keys>) -> Result<toml::Table, Error> {
     let is_table = |value: &Value| match value {
         Value::Object(_) => true,
         Value::Array(items) => !items.is_empty() && items.iter().all(Value::is_object),
@@ -77,14 +81,14 @@ fn table(map: &Map<String, Value>, keys: Option<&Keys>) -> Result<toml::Table, S
     entries.into_iter().map(entry).collect()
 }
 
-fn item(value: &Value, keys: Option<&Keys>) -> Result<toml::Value, String> {
+fn item(value: &Value, keys: Option<&Keys>) -> Result<toml::Value, Error> {
     Ok(match value {
-        Value::Null => return Err("it contains a null value".to_owned()),
+        Value::Null => return Err(Error::custom("it contains a null value")),
         Value::Bool(is) => toml::Value::Boolean(*is),
         Value::Number(number) => match (number.as_i64(), number.as_f64()) {
             (Some(whole), _) => toml::Value::Integer(whole),
             (None, Some(fraction)) => toml::Value::Float(fraction),
-            (None, None) => return Err(format!("the number {number} is too large")),
+            (None, None) => return Err(Error::custom(format!("the number {number} is too large"))),
         },
         Value::String(text) => toml::Value::String(text.clone()),
         Value::Array(items) => {

@@ -1,6 +1,6 @@
 //! Where requests go: to this machine's agent by its socket, or to any node of a cell that the user has logged in to.
 
-use std::{env, fmt, io::ErrorKind, path::PathBuf, sync::Arc, time::Duration};
+use std::{env, fmt, io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use api::Request;
 use gossip::{
@@ -41,6 +41,14 @@ pub(crate) fn failed_attempt(node: &str, why: String) -> String {
     if why.contains(node) { why } else { format!("{node}: {why}") }
 }
 
+/// The error for a node whose lookup has returned nothing.
+pub(crate) const NO_ADDRESS: &str = "its name has no address";
+
+/// Resolves `HOST:PORT`. The error is meant for [`failed_attempt`].
+pub(crate) async fn look_up(node: &str) -> io::Result<impl Iterator<Item = SocketAddr>> {
+    lookup_host(node).await.map_err(|why| io::Error::other(format!("cannot look up its name: {why}")))
+}
+
 /// No agent accepted the request, or the connection broke.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SendError {
@@ -58,7 +66,7 @@ impl SendError {
             SendError::Client(ClientError::Closed | ClientError::Frame(FrameError::Broken(_))) => true,
             // While an agent restarts, its socket is missing or refuses connections.
             SendError::Client(ClientError::Connect { source, .. }) => {
-                reached && matches!(source.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
+                reached && matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
             }
             SendError::NoNodeAnswers(_) => reached,
             SendError::Client(_) => false,
@@ -199,7 +207,7 @@ impl RemoteCell {
                 }
                 Err(why) => {
                     self.failed.send_replace(node.clone());
-                    tried.push(failed_attempt(node, why));
+                    tried.push(failed_attempt(node, why.to_string()));
                 }
             }
         }
@@ -211,13 +219,12 @@ impl RemoteCell {
         node: &str,
         request: &Request,
         other_authority: &mut bool,
-    ) -> Result<ReplyStream, String> {
-        let found = timeout(LOOKUP_TIMEOUT, lookup_host(node)).await;
-        let addresses = found
-            .map_err(|_| format!("the lookup of its name took more than {} s", LOOKUP_TIMEOUT.as_secs()))?
-            .map_err(|why| format!("cannot look up its name: {why}"))?;
-        let mut why = "its name has no address".to_owned();
-        let me = self.me.credentials().map_err(|why| why.to_string())?;
+    ) -> io::Result<ReplyStream> {
+        let slow = format!("the lookup of its name took more than {} s", LOOKUP_TIMEOUT.as_secs());
+        let addresses =
+            timeout(LOOKUP_TIMEOUT, look_up(node)).await.map_err(|_| io::Error::other(slow))??;
+        let mut why = io::Error::other(NO_ADDRESS);
+        let me = self.me.credentials().map_err(io::Error::other)?;
         let login = self.me.clone();
         let take: OnRenewal = Arc::new(move |renewed| login.renew(renewed));
         for to in addresses {
@@ -227,9 +234,9 @@ impl RemoteCell {
                     *other_authority |= matches!(&error, ClientError::Reach(JoinError::Connect(why)) if why.is_other_authority());
                     why = match &error {
                         ClientError::Reach(JoinError::Connect(why)) if why.is_clock_conflict() => {
-                            CLOCK_CONFLICT.to_owned()
+                            io::Error::other(CLOCK_CONFLICT)
                         }
-                        _ => error.to_string(),
+                        _ => io::Error::other(error),
                     };
                 }
             }

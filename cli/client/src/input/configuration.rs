@@ -3,7 +3,8 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    fmt::Display,
+    fs, io,
     path::{Path, PathBuf},
     sync::mpsc,
 };
@@ -115,14 +116,14 @@ pub(crate) async fn evaluate(
     session: &Session,
 ) -> Result<Found, Failure> {
     let given = facts.map(read_facts).transpose()?;
-    let (ask, mut asked) = unbounded_channel::<mpsc::Sender<Result<CellFacts, String>>>();
+    let (ask, mut asked) = unbounded_channel::<mpsc::Sender<io::Result<CellFacts>>>();
     let file = PathBuf::from(path);
     let work = spawn_blocking(move || {
         let mut cell = || {
             let (tell, told) = mpsc::channel();
             // If sending fails, this program is exiting, which `recv` reports below.
             let _ = ask.send(tell);
-            told.recv().unwrap_or_else(|_| Err("covey is ending".to_owned()))
+            told.recv().unwrap_or_else(|_| Err(io::Error::other("covey is ending")))
         };
         let mut print = |text: &str| say!("{text}");
         let program = os::own_program().map_err(Failed::Start)?;
@@ -132,12 +133,12 @@ pub(crate) async fn evaluate(
     while let Some(tell) = asked.recv().await {
         let facts = match &given {
             Some(facts) => Ok(facts.clone()),
-            None => ask_cell(session).await.map_err(|why| why.to_string()),
+            None => ask_cell(session).await.map_err(io::Error::other),
         };
         // Sending fails only if the evaluation has already ended.
         let _ = tell.send(facts);
     }
-    let found = work.await.map_err(|why| failed(path, why.to_string()))?.map_err(|why| match why {
+    let found = work.await.map_err(|why| failed(path, why))?.map_err(|why| match why {
         Failed::Read { why, .. } => failed(path, why),
         why @ Failed::Start(_) => Failure::Arguments(why.to_string()),
     })?;
@@ -145,7 +146,7 @@ pub(crate) async fn evaluate(
     if errors.is_empty() { Ok(found) } else { Err(Failure::Configuration(errors)) }
 }
 
-fn failed(path: &str, why: String) -> Failure {
+fn failed(path: &str, why: impl Display) -> Failure {
     Failure::Arguments(format!("{path} cannot be read: {why}"))
 }
 
@@ -174,7 +175,7 @@ pub(crate) fn explain(problem: &Problem, found: &Found) -> JobFileError {
 }
 
 fn origin(path: &str, found: &Found) -> Result<Origin, Failure> {
-    let file = fs::canonicalize(path).map_err(|why| failed(path, why.to_string()))?;
+    let file = fs::canonicalize(path).map_err(|why| failed(path, why))?;
     let value = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let arguments = found.rendered.arguments.iter().map(|(name, of)| (name.clone(), value(of))).collect();
     Ok(Origin {

@@ -13,7 +13,7 @@ use model::job::{
 };
 use serde_json::{Value, json};
 
-use super::readable::Readable;
+use super::readable::{Readable, unreadable};
 use crate::os;
 
 /// Returns the `files` items that place a file, or a whole directory tree, at `target` in a task.
@@ -26,13 +26,13 @@ use crate::os;
 pub(crate) fn entries(
     source: &Path,
     target: &str,
-    check: impl Fn(&Path) -> Result<(), String>,
-) -> Result<Vec<Value>, String> {
+    check: impl Fn(&Path) -> io::Result<()>,
+) -> io::Result<Vec<Value>> {
     let mut found = Vec::new();
     let mut left = MAX_DOCUMENT_BYTES;
     let mut rest = vec![(source.to_path_buf(), target.trim_end_matches('/').to_owned())];
     while let Some((at, path)) = rest.pop() {
-        let failed = |error: io::Error| format!("cannot read {}: {error}", at.display());
+        let failed = |error| unreadable(&at, error);
         check(&at)?;
         let meta = fs::metadata(&at).map_err(failed)?;
         if meta.is_dir() {
@@ -56,7 +56,7 @@ pub(crate) fn entries(
             }
             found.push(item);
         } else {
-            return Err(format!("{} is neither a file nor a directory", at.display()));
+            return Err(io::Error::other(format!("{} is neither a file nor a directory", at.display())));
         }
         if found.len() + rest.len() > MAX_FILES {
             return Err(too_large(source));
@@ -65,9 +65,12 @@ pub(crate) fn entries(
     Ok(found)
 }
 
-fn too_large(source: &Path) -> String {
+fn too_large(source: &Path) -> io::Error {
     let most = MAX_DOCUMENT_BYTES >> 10;
-    format!("{} is too large for a job, which may have {MAX_FILES} files and {most} KiB", source.display())
+    let source = source.display();
+    io::Error::other(format!(
+        "{source} is too large for a job, which may have {MAX_FILES} files and {most} KiB"
+    ))
 }
 
 /// Replaces each `from` in a document with the files that it names. Relative paths are resolved against
@@ -84,10 +87,10 @@ pub(super) fn read_all(
     for (pointer, table) in [("/task".into(), vec![key("task")])].into_iter().chain(overrides) {
         let Some(Value::Array(files)) = document.pointer_mut(&format!("{pointer}/files")) else { continue };
         for at in 0..files.len() {
-            let mut items = read_one(&files[at], directory, readable).map_err(|message| DocumentError {
+            let mut items = read_one(&files[at], directory, readable).map_err(|why| DocumentError {
                 path: [&table[..], &[key("files"), PathSegment::Index(at), key("from")]].concat(),
                 about_key: false,
-                message,
+                message: why.to_string(),
                 hint: None,
             })?;
             // Keep the original items at their indexes, so that later errors point to the right lines.
@@ -102,13 +105,13 @@ pub(super) fn read_all(
 }
 
 /// Expands one `files` item into one or more items, each of which inherits the applicable keys of `item`.
-fn read_one(item: &Value, directory: &Path, readable: &Readable) -> Result<Vec<Value>, String> {
+fn read_one(item: &Value, directory: &Path, readable: &Readable) -> io::Result<Vec<Value>> {
     let Some(from) = item.get("from") else { return Ok(vec![item.clone()]) };
     let (Some(from), Some(path)) = (from.as_str(), item["path"].as_str()) else {
-        return Err("`from` and `path` must both be strings".into());
+        return Err(io::Error::other("`from` and `path` must both be strings"));
     };
     if CONTENT_KEYS.iter().chain(&["directory"]).any(|key| item.get(key).is_some()) {
-        return Err("a file has only one of `content`, `from`, `base64` and `directory`".into());
+        return Err(io::Error::other("a file has only one of `content`, `from`, `base64` and `directory`"));
     }
     let mut items = entries(&directory.join(from), path, |source| readable.check(source))?;
     for new in &mut items {

@@ -34,14 +34,15 @@ impl Readable {
     }
 
     /// Fails with a complete sentence unless `path` may be read.
-    pub(super) fn check(&self, path: &Path) -> Result<(), String> {
-        match self.outside(path) {
-            Ok(None) => Ok(()),
-            Ok(Some(real)) => Err(format!(
-                "{0} is outside the folder of the job file; if the job should get it, add --allow-read {0}",
-                real.display()
-            )),
-            Err(error) => Err(format!("cannot read {}: {error}", path.display())),
-        }
+    pub(super) fn check(&self, path: &Path) -> io::Result<()> {
+        let Some(real) = self.outside(path).map_err(|error| unreadable(path, error))? else { return Ok(()) };
+        Err(io::Error::other(format!(
+            "{0} is outside the folder of the job file; if the job should get it, add --allow-read {0}",
+            real.display()
+        )))
     }
+}
+
+pub(super) fn unreadable(path: &Path, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display()))
 }

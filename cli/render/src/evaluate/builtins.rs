@@ -46,7 +46,7 @@ pub(crate) fn functions(builder: &mut GlobalsBuilder) {
         let document = merged(parts, fields)?;
         let calls: Vec<_> = (0..).map_while(|n| eval.call_stack_nth_location(n)).collect();
         let value = eval.heap().alloc(&document);
-        run.add_job(document, &calls).map_err(anyhow::Error::msg)?;
+        run.add_job(document, &calls)?;
         Ok(value)
     }
 
@@ -69,7 +69,7 @@ pub(crate) fn functions(builder: &mut GlobalsBuilder) {
         let among = among.map(|among| among.items.into_iter().map(json).collect::<anyhow::Result<Vec<_>>>());
         let mut state = run(eval)?.state.borrow_mut();
         let value = state.arguments.get(name, default.map(json).transpose()?, among.transpose()?);
-        Ok(eval.heap().alloc(value.map_err(anyhow::Error::msg)?))
+        Ok(eval.heap().alloc(value?))
     }
 
     /// Evaluates a file with the given arguments and returns its jobs by name. For tests.

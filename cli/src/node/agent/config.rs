@@ -1,6 +1,6 @@
 //! The agent's configuration, from its options and its configuration file.
 
-use std::{collections::BTreeMap, fs, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
 
 use agent::config::{Config, PrivateNetwork};
 use agent_images::{GcPolicy, registry::Settings};
@@ -138,15 +138,19 @@ pub(super) fn config(
     for (name, amount) in args.capacity.map(|Capacity(given)| given.0).unwrap_or_default() {
         capacity.set(&name, amount);
     }
-    let parsed = |text: Option<String>, parse: fn(&str) -> Result<SocketAddr, String>| {
-        text.map(|text| parse(&text)).transpose().map_err(value)
-    };
-    let listen = parsed(file.listen, address::parse_listen)?;
-    let advertise = parsed(file.advertise, address::parse_advertise)?;
+    let mut devices = args.device;
+    for (name, paths) in &file.device {
+        for path in paths {
+            devices.push(parse_device(&format!("{name}={path}")).map_err(value)?);
+        }
+    }
+    let listen = file.listen.as_deref().map(address::parse_listen).transpose().map_err(value)?;
+    let advertise = file.advertise.as_deref().map(address::parse_advertise).transpose().map_err(value)?;
+    let host = |text: &str| text.trim().parse::<HostPort>().map_err(value);
     let join = match file.join {
         _ if !args.join.is_empty() => args.join,
-        Some(JoinAddresses::Text(text)) => parse_hosts(text.split(',')).map_err(value)?,
-        Some(JoinAddresses::List(list)) => parse_hosts(list.iter().map(String::as_str)).map_err(value)?,
+        Some(JoinAddresses::Text(text)) => text.split(',').map(host).collect::<Result<_, _>>()?,
+        Some(JoinAddresses::List(list)) => list.iter().map(|text| host(text)).collect::<Result<_, _>>()?,
         None => Vec::new(),
     };
     let service_range = file.service_range.map(|text| parse_service_range(&text).map_err(value));
@@ -168,7 +172,7 @@ pub(super) fn config(
         token: None,
         labels,
         capacity,
-        devices: devices(&file.device, args.device).map_err(value)?,
+        devices,
         reserved_ports: file.reserved_ports,
         released_ports: file.released_ports,
         private_network: file.private_network,
@@ -215,18 +219,6 @@ fn capacity(file: BTreeMap<String, Amount>) -> Result<Resources, String> {
         capacity.set(&name, amount);
     }
     Ok(capacity)
-}
-
-fn devices(
-    file: &BTreeMap<String, Vec<String>>,
-    mut all: Vec<(String, String)>,
-) -> Result<Vec<(String, String)>, String> {
-    for (name, paths) in file {
-        for path in paths {
-            all.push(parse_device(&format!("{name}={path}"))?);
-        }
-    }
-    Ok(all)
 }
 
 impl CollectTable {
@@ -284,10 +276,6 @@ impl EstimateTable {
             Estimates { hold_ms: hold.as_millis() as u64, ..usual }
         }))
     }
-}
-
-fn parse_hosts<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<HostPort>, String> {
-    texts.map(|text| text.trim().parse()).collect()
 }
 
 /// Parses the range of service addresses, which must be a /16 in private or reserved (240.0.0.0/4) space.

@@ -32,11 +32,13 @@ impl Disk for Files<'_> {
             .map(|(name, _)| Path::new(name) != path)
     }
 
-    fn entries(&self, path: &Path, target: &str) -> Result<Vec<Value>, String> {
+    fn entries(&self, path: &Path, target: &str) -> io::Result<Vec<Value>> {
         let below = self.0.iter().filter_map(|(name, text)| Some((name.strip_prefix(path.to_str()?)?, text)));
         let files = below.map(|(rest, text)| json!({"path": format!("{target}{rest}"), "content": text}));
-        let directory =
-            self.is_directory(path).ok_or("missing")?.then(|| json!({"path": target, "directory": true}));
+        let directory = self
+            .is_directory(path)
+            .ok_or(io::ErrorKind::NotFound)?
+            .then(|| json!({"path": target, "directory": true}));
         Ok(directory.into_iter().chain(files).collect())
     }
 

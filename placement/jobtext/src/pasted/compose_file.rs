@@ -40,8 +40,8 @@ impl Disk for OnlyText<'_> {
         None
     }
 
-    fn entries(&self, _: &Path, _: &str) -> Result<Vec<Value>, String> {
-        Err(NO_FILES.to_owned())
+    fn entries(&self, _: &Path, _: &str) -> io::Result<Vec<Value>> {
+        Err(io::Error::other(NO_FILES))
     }
 
     fn image(&self, _: &Path, _: &str, _: &str) -> io::Result<String> {

@@ -6,7 +6,9 @@ use model::job::{
     DocumentError, Job, PathSegment,
     document::{HIDDEN, hide_env, reject_removed_keys},
 };
+use serde::ser::Error as _;
 use serde_json::Value;
+use toml::ser::Error;
 
 use super::{
     Checked, Diagnostic, Jobs, Outline, Source, USE_RUN, check_job_count, file_image_error, is_file_image,
@@ -22,11 +24,11 @@ use crate::{
 ///
 /// # Errors
 /// Fails if a document cannot be written as TOML.
-pub fn to_text(documents: Vec<Value>) -> Result<String, String> {
+pub fn to_text(documents: Vec<Value>) -> Result<String, Error> {
     let mut files = Vec::new();
     for mut document in documents {
         hide_env(&mut document);
-        files.push(to_toml(document.as_object().ok_or("it is not a table")?)?);
+        files.push(to_toml(document.as_object().ok_or_else(|| Error::custom("it is not a table"))?)?);
     }
     Ok(parts::join(&files))
 }

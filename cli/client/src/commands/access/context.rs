@@ -1,29 +1,22 @@
 //! `covey login` and `covey cell context`: the user's credentials, and the cell that commands go to.
 
-use std::{env, net::SocketAddr, time::Duration};
+use std::{env, io, net::SocketAddr, time::Duration};
 
 use api::documents::{
     List,
     node::{Node, NodeState},
 };
-use gossip::{
-    join::{RequestJoinError, request_join},
-    tls::Key,
-    token::Token,
-};
+use gossip::{join::request_join, tls::Key, token::Token};
 use model::error::ErrorCode;
 use serde_json::{Value, json};
-use tokio::{
-    net::lookup_host,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 use wire::join::{JoinCredentials, JoinResponse, NewPrincipal};
 
 use crate::{
     args::{self, cell},
     context::{
         Context, ContextError, ContextStore, LOCAL, Login,
-        endpoint::{Endpoint, RemoteCell, failed_attempt},
+        endpoint::{Endpoint, NO_ADDRESS, RemoteCell, failed_attempt, look_up},
         token::{self, TOKEN_VARIABLE},
     },
     failure::Failure,
@@ -227,7 +220,7 @@ async fn join_with_retry(
                 let what = "it does not respond to the login request";
                 return Err(Failure::invalid_answer(&format!("the node at {node}"), what));
             }
-            Err(why) => why,
+            Err(why) => why.to_string(),
         };
         if Instant::now() >= deadline {
             return Err(Failure::NoNodeAnswers(failed_attempt(node, why)));
@@ -241,13 +234,12 @@ async fn join_once(
     token: &Token,
     key: &Key,
     credentials: &JoinCredentials,
-) -> Result<JoinResponse, String> {
-    let addresses = lookup_host(node).await.map_err(|why| format!("cannot look up its name: {why}"))?;
-    let mut why = "its name has no address".to_owned();
-    for to in addresses {
+) -> io::Result<JoinResponse> {
+    let mut why = io::Error::other(NO_ADDRESS);
+    for to in look_up(node).await? {
         match request_join(to, &token.cell, key, credentials.clone()).await {
             Ok(joined) => return Ok(joined),
-            Err(error) => why = RequestJoinError::to_string(&error),
+            Err(error) => why = io::Error::other(error),
         }
     }
     Err(why)

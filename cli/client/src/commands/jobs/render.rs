@@ -51,7 +51,7 @@ fn print_jobs(jobs: &[Map<String, Value>], out: &Output) -> Result<(), Failure> 
     if out.is_json() {
         return out.print_json(&json!(jobs));
     }
-    let files: Result<Vec<String>, String> = jobs.iter().map(jobfile::to_toml).collect();
+    let files: Result<Vec<String>, _> = jobs.iter().map(jobfile::to_toml).collect();
     let files = files.map_err(|why| Failure::Arguments(format!("cannot write a job as TOML: {why}")))?;
     out.print_text(jobtext::parts::join(&files).trim_end())
 }

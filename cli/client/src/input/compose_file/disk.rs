@@ -112,7 +112,7 @@ impl compose::Disk for RealDisk {
         fs::metadata(path).ok().map(|found| found.is_dir())
     }
 
-    fn entries(&self, path: &Path, target: &str) -> Result<Vec<Value>, String> {
+    fn entries(&self, path: &Path, target: &str) -> io::Result<Vec<Value>> {
         jobfile::files::entries(path, target, |source| {
             self.record(source);
             Ok(())

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use model::error::{ErrorCode, Refusal};
+
 /// The script whose output [`Facts::parse`] reads.
 pub(super) const PROBE: &str = include_str!("probe.sh");
 
@@ -28,26 +30,27 @@ pub(super) struct Facts {
 impl Facts {
     /// Ignores unknown lines, because a shell's startup files may print anything. The error says why the machine
     /// cannot be set up.
-    pub(super) fn parse(output: &str) -> Result<Facts, String> {
+    pub(super) fn parse(output: &str) -> Result<Facts, Refusal> {
+        let unsupported = |why: String| Refusal::new(ErrorCode::Unsupported, why, None);
         let value =
             |key: &str| output.lines().rev().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         let Some(system) = value("system") else {
-            return Err(format!("this user cannot run commands: {}", output.trim()));
+            return Err(unsupported(format!("this user cannot run commands: {}", output.trim())));
         };
         let arch = match (system, value("processor").unwrap_or_default()) {
             ("Linux", "x86_64") => "amd64",
             ("Linux", "aarch64") => "arm64",
             (_, processor) => {
-                return Err(format!(
+                return Err(unsupported(format!(
                     "the machine runs {system} on {processor}, but a node needs Linux on amd64 or arm64"
-                ));
+                )));
             }
         };
         let access = match value("access") {
             Some("root") => Access::Root,
             Some("sudo") => Access::Sudo,
             Some("password") => Access::SudoWithPassword,
-            _ => return Err("the machine has no sudo, so you must connect as root".to_owned()),
+            _ => return Err(unsupported("the machine has no sudo, so you must connect as root".to_owned())),
         };
         Ok(Facts {
             arch,
@@ -95,7 +98,7 @@ mod tests {
     #[test]
     fn a_machine_that_cannot_be_a_node_is_rejected_with_the_reason() {
         assert_eq!(Facts::parse(CLOUD).unwrap().arch, "arm64");
-        let reason = |old: &str, new: &str| Facts::parse(&CLOUD.replace(old, new)).unwrap_err();
+        let reason = |old: &str, new: &str| Facts::parse(&CLOUD.replace(old, new)).unwrap_err().message;
         assert!(reason("Linux", "FreeBSD").contains("runs FreeBSD on aarch64"));
         assert!(reason("aarch64", "armv7l").contains("runs Linux on armv7l"));
         assert!(reason("access=sudo", "").contains("connect as root"));

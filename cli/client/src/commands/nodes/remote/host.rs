@@ -55,7 +55,7 @@ impl Host {
         let mut ssh = Ssh { to: to.clone(), sudo: Sudo::No };
         ssh.report("connecting");
         let output = ssh.run_script(PROBE).await?.check("the check of the machine")?;
-        let facts = Facts::parse(&output).map_err(|why| Failure::new(ErrorCode::Unsupported, why, None))?;
+        let facts = Facts::parse(&output)?;
         match facts.access {
             Access::Root => {}
             Access::Sudo => ssh.sudo = Sudo::WithoutPassword,
