@@ -1,6 +1,6 @@
 //! A task on this node: its record, its goal and its run, and the state that is derived from them.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use ledger::ROOT;
 use model::{
@@ -56,38 +56,31 @@ fn is_before(exit_ms: u64, signal_ms: u64) -> bool {
 }
 
 /// What the start of a task waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub(crate) enum WaitsFor {
     /// The placer's `Keep`: it confirms that there is no other copy.
+    #[display("waits until the placer confirms that this is the only copy")]
     Keep,
     /// The placer's `Keep` after the machine went down, which the task's version may have caused.
+    #[display(
+        "the machine went down soon after this version had started here; waits for the placer's decision"
+    )]
     Verdict,
     /// As much free memory as the task was using when it was evicted.
+    #[display("evicted for memory; no other node has capacity for it yet")]
     Memory,
     /// The end of the node's disk pressure.
+    #[display("evicted for disk space; no other node has capacity for it yet")]
     Disk,
     /// The lease of a strict singleton.
+    #[display("waits for its lease, which it gets when every earlier copy has certainly ended")]
     Lease,
     /// The next start of the agent, after a shutdown.
+    #[display("its machine is shutting down; it starts again after the boot")]
     Boot,
     /// A free address in one of the node's blocks.
+    #[display("waits for a free address; its node has asked the placer for more")]
     Address,
-}
-
-impl fmt::Display for WaitsFor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            WaitsFor::Keep => "waits until the placer confirms that this is the only copy",
-            WaitsFor::Verdict => {
-                "the machine went down soon after this version had started here; waits for the placer's decision"
-            }
-            WaitsFor::Lease => "waits for its lease, which it gets when every earlier copy has certainly ended",
-            WaitsFor::Address => "waits for a free address; its node has asked the placer for more",
-            WaitsFor::Boot => "its machine is shutting down; it starts again after the boot",
-            WaitsFor::Memory => "evicted for memory; no other node has capacity for it yet",
-            WaitsFor::Disk => "evicted for disk space; no other node has capacity for it yet",
-        })
-    }
 }
 
 /// The purpose of a write. It decides what follows once the record is on disk.

@@ -14,7 +14,7 @@ use model::{
 use serde_json::Value;
 
 use super::{
-    passwords,
+    passwords::{self, BadSecret},
     proxy::CERTIFICATE_PORT,
     route_map::{RedirectLoop, RouteMap},
 };
@@ -52,7 +52,13 @@ pub fn check_passwords(
     key: &SecretKey,
     open: impl Fn(&Sealed) -> Option<Vec<u8>>,
 ) -> Result<(), Refusal> {
-    check_stored(ledger, key, &open).map_err(|why| unusable(route, key, &why))
+    let unusable = |why| unusable(route, key, why);
+    let record = ledger.secrets.get(key).ok_or_else(|| unusable(BadSecret::Missing))?;
+    if record.bytes > passwords::MAX_BYTES as u64 {
+        return Err(unusable(BadSecret::TooLarge));
+    }
+    let value = open(&record.sealed).ok_or_else(|| unusable(BadSecret::Sealed))?;
+    passwords::parse(&value).map(drop).map_err(unusable)
 }
 
 /// Runs the checks that need no secret.
@@ -89,7 +95,7 @@ pub fn check_new_secret(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Resul
     let running = ledger.jobs_of(&key.owner).filter(|(_, record)| !record.stopped);
     let mut routes = running.flat_map(|(_, record)| Route::all_in(&record.document));
     match routes.find(|route| route.basic_auth.as_ref() == Some(&key.name)) {
-        Some(route) => passwords::parse(value).map(drop).map_err(|why| unusable(&route, key, &why)),
+        Some(route) => passwords::parse(value).map(drop).map_err(|why| unusable(&route, key, why)),
         None => Ok(()),
     }
 }
@@ -105,20 +111,7 @@ fn check_published(job: &JobKey, document: &Value) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_stored(
-    ledger: &Ledger,
-    key: &SecretKey,
-    open: &impl Fn(&Sealed) -> Option<Vec<u8>>,
-) -> Result<(), String> {
-    let record = ledger.secrets.get(key).ok_or("it does not exist")?;
-    if record.bytes > passwords::MAX_BYTES as u64 {
-        return Err(passwords::too_large());
-    }
-    let value = open(&record.sealed).ok_or("it cannot be decrypted")?;
-    passwords::parse(&value).map(drop)
-}
-
-fn unusable(route: &Route, key: &SecretKey, why: &str) -> Refusal {
+fn unusable(route: &Route, key: &SecretKey, why: BadSecret) -> Refusal {
     let message = format!("{route} cannot use the secret {key} for `basic_auth`: {why}");
     let hint = format!(
         "write a line for each user, as user:password or with htpasswd -B; then: covey secret set {key} < FILE"

@@ -19,60 +19,93 @@ pub(super) enum Password<'a> {
 /// Passwords by user name. Names and hashes contain no braces, which Caddy would expand.
 pub(super) type Users<'a> = BTreeMap<&'a str, Password<'a>>;
 
-/// Parses the lines of a secret. An error never quotes them.
-pub(super) fn parse(value: &[u8]) -> Result<Users<'_>, String> {
+/// Why a secret cannot be used for `basic_auth`. The text never quotes the secret.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum BadSecret {
+    #[error("it does not exist")]
+    Missing,
+    #[error("it cannot be decrypted")]
+    Sealed,
+    #[error("it is too large (limit {MAX_BYTES} bytes)")]
+    TooLarge,
+    #[error("it is not text")]
+    NotText,
+    #[error("line {0} {1}")]
+    Line(usize, BadLine),
+    #[error("it lists no user")]
+    NoUser,
+    #[error("it lists {0} users (limit {MAX_USERS})")]
+    TooManyUsers(usize),
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum BadLine {
+    #[error("is not of the form user:password")]
+    Form,
+    #[error("needs a user name of letters, digits and . _ - @ +")]
+    UserName,
+    #[error("repeats a user")]
+    RepeatedUser,
+    #[error("has no password")]
+    NoPassword,
+    #[error("has a hash other than bcrypt")]
+    OtherHash,
+    #[error("has a malformed bcrypt hash")]
+    MalformedHash,
+    #[error("needs a bcrypt cost from {} to {}", BCRYPT_COSTS.start(), BCRYPT_COSTS.end())]
+    Cost,
+}
+
+/// Parses the lines of a secret.
+pub(super) fn parse(value: &[u8]) -> Result<Users<'_>, BadSecret> {
     if value.len() > MAX_BYTES {
-        return Err(too_large());
+        return Err(BadSecret::TooLarge);
     }
-    let text = str::from_utf8(value).map_err(|_| "it is not text")?;
+    let text = str::from_utf8(value).map_err(|_| BadSecret::NotText)?;
     let mut users = Users::new();
     for (index, line) in text.lines().enumerate() {
         if !line.trim().is_empty() && !line.starts_with('#') {
-            add_line(&mut users, line).map_err(|why| format!("line {} {why}", index + 1))?;
+            add_line(&mut users, line).map_err(|why| BadSecret::Line(index + 1, why))?;
         }
     }
     match users.len() {
-        0 => Err("it lists no user".into()),
+        0 => Err(BadSecret::NoUser),
         1..=MAX_USERS => Ok(users),
-        count => Err(format!("it lists {count} users (limit {MAX_USERS})")),
+        count => Err(BadSecret::TooManyUsers(count)),
     }
 }
 
-pub(super) fn too_large() -> String {
-    format!("it is too large (limit {MAX_BYTES} bytes)")
-}
-
-fn add_line<'a>(users: &mut Users<'a>, line: &'a str) -> Result<(), String> {
-    let (user, text) = line.split_once(':').ok_or("is not of the form user:password")?;
+fn add_line<'a>(users: &mut Users<'a>, line: &'a str) -> Result<(), BadLine> {
+    let (user, text) = line.split_once(':').ok_or(BadLine::Form)?;
     if user.is_empty() || !user.chars().all(|c| c.is_ascii_alphanumeric() || "._-@+".contains(c)) {
-        return Err("needs a user name of letters, digits and . _ - @ +".into());
+        return Err(BadLine::UserName);
     }
     match users.insert(user, password(text)?) {
-        Some(_) => Err("repeats a user".into()),
+        Some(_) => Err(BadLine::RepeatedUser),
         None => Ok(()),
     }
 }
 
-fn password(text: &str) -> Result<Password<'_>, String> {
+fn password(text: &str) -> Result<Password<'_>, BadLine> {
     let parts: Vec<&str> = text.split('$').collect();
     let is_other_hash = text.starts_with("{SHA}") || text.starts_with("{SSHA}");
     match parts[..] {
-        [""] => Err("has no password".into()),
+        [""] => Err(BadLine::NoPassword),
         ["", "2a" | "2b" | "2y", cost, data] => check_bcrypt(cost, data).map(|()| Password::Bcrypt(text)),
         // If another kind of hash counted as a password, anybody who has seen the hash could log in.
-        ["", _, _, ..] => Err("has a hash other than bcrypt".into()),
-        _ if is_other_hash => Err("has a hash other than bcrypt".into()),
+        ["", _, _, ..] => Err(BadLine::OtherHash),
+        _ if is_other_hash => Err(BadLine::OtherHash),
         _ => Ok(Password::Plain(text)),
     }
 }
 
-fn check_bcrypt(cost: &str, data: &str) -> Result<(), String> {
+fn check_bcrypt(cost: &str, data: &str) -> Result<(), BadLine> {
     if data.len() != BCRYPT_DATA_CHARS || !data.chars().all(|c| c.is_ascii_alphanumeric() || "./".contains(c))
     {
-        return Err("has a malformed bcrypt hash".into());
+        return Err(BadLine::MalformedHash);
     }
     if cost.len() != 2 || !cost.parse::<u8>().is_ok_and(|cost| BCRYPT_COSTS.contains(&cost)) {
-        return Err(format!("needs a bcrypt cost from {} to {}", BCRYPT_COSTS.start(), BCRYPT_COSTS.end()));
+        return Err(BadLine::Cost);
     }
     Ok(())
 }
@@ -123,7 +156,7 @@ mod tests {
             ("ann:$2y$05${env.A}", "line 1 has a malformed bcrypt hash"),
             (costly.as_str(), "line 1 needs a bcrypt cost from 4 to 8"),
         ] {
-            assert_eq!(parse(text.as_bytes()), Err(why.to_owned()));
+            assert_eq!(parse(text.as_bytes()).map_err(|bad| bad.to_string()), Err(why.to_owned()));
         }
     }
 }
