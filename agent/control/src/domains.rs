@@ -38,6 +38,8 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+use crate::errors::failed;
+
 /// The name of root's secret that holds the ACME account key.
 const ACCOUNT: &str = "covey-acme-account";
 /// The maximum interval between two checks of the domains.
@@ -271,8 +273,4 @@ impl Keeper {
     async fn propose(&self, command: Command) -> Result<(), Refusal> {
         self.cell.commit(command, failed).await.map(drop)
     }
-}
-
-fn failed(why: impl std::fmt::Display) -> Refusal {
-    Refusal::new(ErrorCode::Failed, why, None)
 }

@@ -7,7 +7,7 @@ use agent_core::monitoring::alerts::{Tracker, messages};
 use agent_member::{identity::IdentityHandle, secrets};
 use host::{clock, root_cause::root_cause};
 use ledger::{Alert, Ledger, Receiver};
-use model::job::monitoring::ReceiverKind;
+use model::{error::Refusal, job::monitoring::ReceiverKind};
 use reqwest::{Client, Url, redirect::Policy};
 use serde_json::{Value, json};
 use tokio::{
@@ -88,7 +88,7 @@ impl Deliveries {
             self.running.spawn(async move {
                 let mut accepted = Vec::new();
                 let failure = send(receiver, identity, &cell, &due, &mut accepted).await.err();
-                (key, accepted, failure)
+                (key, accepted, failure.map(|why| why.message))
             });
         }
     }
@@ -101,10 +101,10 @@ async fn send(
     cell: &str,
     alerts: &[(String, Alert)],
     accepted: &mut Vec<(String, Alert)>,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
     let kind = receiver.kind;
     let (client, url) =
-        spawn_blocking(move || connect(&receiver, &identity)).await.map_err(|why| why.to_string())??;
+        spawn_blocking(move || connect(&receiver, &identity)).await.map_err(Refusal::failed)??;
     let mut result = Ok(());
     for batch in alerts.chunks(if kind == ReceiverKind::Webhook { 1 } else { MAX_BATCH }) {
         let mut items = batch.iter().map(|(id, alert)| messages::item(cell, id, alert));
@@ -120,7 +120,7 @@ async fn send(
             accepted.extend_from_slice(batch);
             continue;
         }
-        result = Err(format!("it answered {status}"));
+        result = Err(Refusal::failed(format!("it answered {status}")));
         if !status.is_client_error() || status == reqwest::StatusCode::TOO_MANY_REQUESTS {
             break;
         }
@@ -129,13 +129,14 @@ async fn send(
 }
 
 /// Decrypts a receiver's URL, and builds an HTTP client for it. Blocks, because it reads files.
-fn connect(receiver: &Receiver, identity: &IdentityHandle) -> Result<(Client, Url), String> {
+fn connect(receiver: &Receiver, identity: &IdentityHandle) -> Result<(Client, Url), Refusal> {
     if secrets::is_value_lost(identity, &receiver.url) {
-        return Err("its URL was lost with the cell's earlier authority, and must be set again".into());
+        let message = "its URL was lost with the cell's earlier authority, and must be set again";
+        return Err(Refusal::failed(message));
     }
-    let text = secrets::open(identity, &receiver.url).map_err(|why| why.message)?;
-    let mut url =
-        Url::parse(&String::from_utf8_lossy(&text)).map_err(|why| format!("its URL is not valid: {why}"))?;
+    let text = secrets::open(identity, &receiver.url)?;
+    let mut url = Url::parse(&String::from_utf8_lossy(&text))
+        .map_err(|why| Refusal::invalid(format!("its URL is not valid: {why}")))?;
     if receiver.kind == ReceiverKind::Alertmanager && !url.path().ends_with(ALERTMANAGER_PATH) {
         let path = format!("{}{ALERTMANAGER_PATH}", url.path().trim_end_matches('/'));
         url.set_path(&path);
@@ -151,14 +152,14 @@ fn connect(receiver: &Receiver, identity: &IdentityHandle) -> Result<(Client, Ur
 }
 
 /// Describes an error by its root cause, without revealing the URL.
-fn describe(error: reqwest::Error) -> String {
+fn describe(error: reqwest::Error) -> Refusal {
     if error.is_timeout() {
-        return format!("no response within {} s", REQUEST_TIMEOUT.as_secs());
+        return Refusal::failed(format!("no response within {} s", REQUEST_TIMEOUT.as_secs()));
     }
     let cause = root_cause(&error.without_url());
     // This TLS error lists host names, and only admins may see a receiver's host.
     if cause.contains("not valid for name") {
-        return "its certificate is for another host name".into();
+        return Refusal::failed("its certificate is for another host name");
     }
-    cause.replace(char::is_control, " ")
+    Refusal::failed(cause.replace(char::is_control, " "))
 }

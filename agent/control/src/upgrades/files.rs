@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeSet,
+    fmt::Display,
     fs::{self, File, Permissions},
     io,
     os::unix::fs::PermissionsExt as _,
@@ -14,13 +15,14 @@ use agent_member::dir::{self, BINARIES, DirError};
 use api::upgrades::MAX_BINARY_BYTES;
 use host::private_files;
 use oci_image::digest::Digest;
+use sys::os::Context as _;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
     task::spawn_blocking,
     time::timeout,
 };
 
-use super::binary::{Inspected, inspect};
+use super::binary::{BinaryError, Inspected, inspect};
 
 /// A sender must deliver this many bytes within each `CHUNK_TIMEOUT`.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -44,13 +46,13 @@ impl Binaries {
     }
 
     /// Returns the path for the binary with this digest. The file may not exist.
-    pub(super) fn path(&self, digest: &str) -> Result<PathBuf, String> {
-        let digest: Digest = digest.parse().map_err(|why: oci_image::digest::ParseError| why.to_string())?;
+    pub(super) fn path(&self, digest: &str) -> io::Result<PathBuf> {
+        let digest: Digest = digest.parse().map_err(io::Error::other)?;
         Ok(self.0.join(digest.hex()).join("covey"))
     }
 
     /// Checks that a stored binary still matches its digest, and returns its path and metadata.
-    pub(super) fn verified(&self, digest: &str) -> Result<(PathBuf, Inspected), String> {
+    pub(super) fn verified(&self, digest: &str) -> io::Result<(PathBuf, Inspected)> {
         let path = self.path(digest)?;
         check(&path, digest).map(|found| (path, found))
     }
@@ -73,10 +75,10 @@ impl Binaries {
         dir::write_json(&self.choice_file(), choice)
     }
 
-    pub(super) fn change_choice(&self, change: impl FnOnce(&mut Choice)) -> Result<(), String> {
-        let mut choice = self.choice().map_err(|why| why.to_string())?;
+    pub(super) fn change_choice(&self, change: impl FnOnce(&mut Choice)) -> Result<(), DirError> {
+        let mut choice = self.choice()?;
         change(&mut choice);
-        self.choose(&choice).map_err(|why| why.to_string())
+        self.choose(&choice)
     }
 
     /// Deletes all binaries except the chosen ones, those with the digests `wanted`, and the `spare` newest others.
@@ -102,26 +104,24 @@ impl Binaries {
         from: &mut (impl AsyncRead + Unpin),
         digest: &str,
         bytes: u64,
-    ) -> Result<(), String> {
+    ) -> io::Result<()> {
         let path = self.path(digest)?;
         let incoming = self.0.join("incoming");
         if bytes > MAX_BINARY_BYTES {
-            return Err(format!("the binary is larger than {} MiB", MAX_BINARY_BYTES >> 20));
+            return Err(unusable(BinaryError::TooLarge));
         }
         let written = self.write(from, &incoming, bytes).await;
         let digest = digest.to_owned();
-        let stored = spawn_blocking(move || {
+        spawn_blocking(move || {
             let stored = written
-                .map_err(|why| format!("cannot receive the binary: {why}"))
+                .context("cannot receive the binary")
                 .and_then(|()| check(&incoming, &digest))
-                .and_then(|_| {
-                    adopt(&incoming, &path).map_err(|why| format!("cannot store the binary: {why}"))
-                });
+                .and_then(|_| adopt(&incoming, &path).context("cannot store the binary"));
             // The file is usually gone already, and the next upload removes any leftover.
             let _ = fs::remove_file(&incoming);
             stored
-        });
-        stored.await.map_err(|why| why.to_string())?
+        })
+        .await?
     }
 
     async fn write(&self, from: &mut (impl AsyncRead + Unpin), to: &Path, bytes: u64) -> io::Result<()> {
@@ -143,12 +143,16 @@ impl Binaries {
     }
 }
 
-fn check(path: &Path, digest: &str) -> Result<Inspected, String> {
-    let found = inspect(path).map_err(|why| format!("the binary {why}"))?;
+fn check(path: &Path, digest: &str) -> io::Result<Inspected> {
+    let found = inspect(path).map_err(unusable)?;
     match found.binary.digest == digest {
         true => Ok(found),
-        false => Err(format!("the binary has the digest {}, not {digest}", found.binary.digest)),
+        false => Err(unusable(format_args!("has the digest {}, not {digest}", found.binary.digest))),
     }
+}
+
+fn unusable(why: impl Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the binary {why}"))
 }
 
 fn adopt(incoming: &Path, path: &Path) -> io::Result<()> {
@@ -185,7 +189,7 @@ mod tests {
             (file(1), "sha256:../..".into(), "hex digits"),
         ] {
             let refused = binaries.receive(&mut &sent[..], &digest, bytes).await.unwrap_err();
-            assert!(refused.contains(why) && stored() == 0, "{refused}");
+            assert!(refused.to_string().contains(why) && stored() == 0, "{refused}");
         }
         for version in 1..=3 {
             binaries.receive(&mut &file(version)[..], &digest(version), bytes).await.unwrap();

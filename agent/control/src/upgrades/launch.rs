@@ -55,7 +55,7 @@ pub fn hand_over(data: &Path) -> Result<(), DirError> {
                 tracing::info!("handing over to covey {} in {}", binary.version, path.display());
                 format!("the binary cannot be run: {}", execute(&path, choice.trial.is_some()))
             }
-            Err(why) => why,
+            Err(why) => why.to_string(),
         };
         tracing::warn!("giving up on covey {}: {why}", binary.version);
         choice.give_up(why);

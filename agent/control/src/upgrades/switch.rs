@@ -2,7 +2,8 @@
 //! agent then monitors its own health.
 
 use std::{
-    io::ErrorKind,
+    fmt::Display,
+    io::{self, ErrorKind},
     path::{Path, PathBuf},
     process::Stdio,
     sync::{Arc, Mutex},
@@ -13,6 +14,7 @@ use agent_core::upgrades::choice::{Candidate, Choice, Trial};
 use agent_member::{cell::Cell, journal::Journal, retry::Retry};
 use host::sync::locked;
 use ledger::{Binary, Upgrade};
+use model::error::Refusal;
 use nix::unistd::alarm;
 use tokio::{
     io::AsyncRead,
@@ -30,6 +32,7 @@ use super::{
     level::KnownSince,
     signature, transfer,
 };
+use crate::errors::{failed, invalid};
 
 /// The timeout for running `covey --version` with a new binary.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,13 +65,13 @@ impl Upgrades {
         let binaries = Binaries::new(data);
         let choice = binaries.choice().unwrap_or_default();
         let trial = choice.trial.filter(|trial| binaries.path(&trial.binary.digest).ok() == exe);
-        let failed = choice.failed.map(|(id, why)| (id, Switch::Failed(why)));
+        let failure = choice.failed.map(|(id, why)| (id, Switch::Failed(why)));
         Upgrades {
             binaries,
             cell,
             journal,
             exe,
-            progress: Mutex::new(trial.as_ref().map(|trial| (trial.upgrade, Switch::Working)).or(failed)),
+            progress: Mutex::new(trial.as_ref().map(|trial| (trial.upgrade, Switch::Working)).or(failure)),
             trial,
             changing_files: Default::default(),
             next: watch::Sender::new(None),
@@ -82,7 +85,7 @@ impl Upgrades {
         from: &mut (impl AsyncRead + Unpin),
         digest: &str,
         bytes: u64,
-    ) -> Result<(), String> {
+    ) -> io::Result<()> {
         let _alone = self.changing_files.lock().await;
         // Keep one spare, because the binary for the other architecture may have just been uploaded.
         self.prune(1).await;
@@ -112,7 +115,7 @@ impl Upgrades {
             *progress = Some((id, Switch::Working));
             let this = self.clone();
             tokio::spawn(async move {
-                let answer = this.prepare(&upgrade).await.unwrap_or_else(Switch::Failed);
+                let answer = this.prepare(&upgrade).await.unwrap_or_else(|why| Switch::Failed(why.message));
                 *locked(&this.progress) = Some((id, answer));
             });
         }
@@ -121,12 +124,12 @@ impl Upgrades {
 
     /// Performs every step that can fail while the current agent is still running, and then triggers the
     /// restart.
-    async fn prepare(&self, upgrade: &Upgrade) -> Result<Switch, String> {
+    async fn prepare(&self, upgrade: &Upgrade) -> Result<Switch, Refusal> {
         let Upgrades { binaries, cell, journal, exe, .. } = self;
-        let exe = exe.as_ref().ok_or("the agent of `covey dev` cannot restart")?;
+        let exe = exe.as_ref().ok_or_else(|| failed("the agent of `covey dev` cannot restart"))?;
         let release = &upgrade.release;
-        let binary =
-            release.binary_for(std::env::consts::ARCH).ok_or("there is no binary for its architecture")?;
+        let binary = release.binary_for(std::env::consts::ARCH);
+        let binary = binary.ok_or_else(|| failed("there is no binary for its architecture"))?;
         // Comparing the versions first usually saves hashing the running binary.
         if release.version == version() && is_running(binary).await {
             return Ok(Switch::Well);
@@ -153,16 +156,16 @@ impl Upgrades {
             }
         };
         if (&found.version, found.level, &found.binary) != (&release.version, release.level, binary) {
-            return Err(format!(
+            return Err(invalid(format!(
                 "the binary is covey {} for {}, not what the ledger says",
                 found.version, found.binary.arch
-            ));
+            )));
         }
         // The probe executes the binary, so the signature comes first (PROTOCOL signed-binary).
         self.verify_signature(path.clone(), release.signatures.get(&binary.arch).cloned()).await?;
-        probe(&path).await.map_err(|why| format!("{} cannot be run: {why}", path.display()))?;
+        probe(&path).await.map_err(|why| failed(format!("{} cannot be run: {why}", path.display())))?;
         if cell.state().running_upgrade().is_none_or(|now| now.id != upgrade.id) {
-            return Err("the upgrade has ended".into());
+            return Err(failed("the upgrade has ended"));
         }
         let binary = Candidate { digest: binary.digest.clone(), version: release.version.clone() };
         let text = format!("restarts as covey {} ({:.19})", binary.version, binary.digest);
@@ -181,11 +184,11 @@ impl Upgrades {
         Ok(Switch::Working)
     }
 
-    async fn verify_signature(&self, path: PathBuf, text: Option<String>) -> Result<(), String> {
+    async fn verify_signature(&self, path: PathBuf, text: Option<String>) -> Result<(), Refusal> {
         let key = self.cell.state().settings.release_key.clone();
         let Some(key) = key else { return Ok(()) };
         let verified = spawn_blocking(move || signature::verify(&key, text.as_deref(), &path)).await;
-        verified.map_err(|why| why.to_string())?.map_err(|why| format!("the binary {why}"))
+        verified.map_err(failed)?.map_err(|why| invalid(format!("the binary {why}")))
     }
 
     /// If this agent is on trial, makes its binary permanent once the watch period has passed and a placer
@@ -216,17 +219,17 @@ async fn is_running(binary: &Binary) -> bool {
     matches!(own, Ok(Ok(own)) if own.binary == *binary)
 }
 
-async fn on_disk<T: Send + 'static>(
+async fn on_disk<T: Send + 'static, E: Display>(
     binaries: &Binaries,
-    work: impl FnOnce(&Binaries) -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+    work: impl FnOnce(&Binaries) -> Result<T, E> + Send + 'static,
+) -> Result<T, Refusal> {
     let binaries = binaries.clone();
-    spawn_blocking(move || work(&binaries)).await.map_err(|why| why.to_string())?
+    spawn_blocking(move || work(&binaries).map_err(failed)).await.map_err(failed)?
 }
 
 /// Runs the binary to detect, before restarting, that it is truncated, needs a newer processor, or is on a
 /// `noexec` mount.
-async fn probe(path: &Path) -> Result<(), String> {
+async fn probe(path: &Path) -> io::Result<()> {
     let mut command = Command::new(path);
     command.arg("--version").stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
     let ended = async {
@@ -238,7 +241,6 @@ async fn probe(path: &Path) -> Result<(), String> {
             }
         }
     };
-    let status =
-        timeout(PROBE_TIMEOUT, ended).await.map_err(|_| "it hangs")?.map_err(|why| why.to_string())?;
-    if status.success() { Ok(()) } else { Err(status.to_string()) }
+    let status = timeout(PROBE_TIMEOUT, ended).await.map_err(|_| io::Error::other("it hangs"))??;
+    if status.success() { Ok(()) } else { Err(io::Error::other(status.to_string())) }
 }

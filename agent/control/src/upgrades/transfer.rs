@@ -17,6 +17,7 @@ use tokio::{
 use wire::peer_request::{PeerRequest, PeerResponse, upgrades::UpgradeRequest};
 
 use super::files::Binaries;
+use crate::errors::failed;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const BUFFER_BYTES: usize = 256 << 10;
@@ -29,7 +30,7 @@ pub(super) async fn fetch(
     binaries: &Binaries,
     upgrade: &Upgrade,
     binary: &Binary,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
     // Each node starts with a different source, which spreads the load.
     let upgraded = upgrade.done.range(cell.me()..).chain(upgrade.done.range(..cell.me())).copied();
     let upgraded = upgraded.filter(|node| cell.peers.is_alive(*node)).take(MAX_UPGRADED_SOURCES);
@@ -41,23 +42,23 @@ pub(super) async fn fetch(
             Err(why) => failure = format!("cannot get the binary from {}: {why}", cell.name(node)),
         }
     }
-    Err(failure)
+    Err(failed(failure))
 }
 
-async fn fetch_from(cell: &Cell, binaries: &Binaries, node: NodeId, binary: &Binary) -> Result<(), String> {
+async fn fetch_from(cell: &Cell, binaries: &Binaries, node: NodeId, binary: &Binary) -> Result<(), Refusal> {
     let asked = async {
-        let mut stream =
-            cell.peers.open(node, StreamKind::PeerRequest).await.map_err(|why| why.without_node_name())?;
+        let opened = cell.peers.open(node, StreamKind::PeerRequest).await;
+        let mut stream = opened.map_err(|why| failed(why.without_node_name()))?;
         let request = PeerRequest::Upgrade(UpgradeRequest::Binary { digest: binary.digest.clone() });
-        stream.write(&request).await.map_err(|why| why.to_string())?;
-        match stream.read().await.map_err(|why| why.to_string())? {
+        stream.write(&request).await.map_err(failed)?;
+        match stream.read().await.map_err(failed)? {
             Some(PeerResponse::Done) => Ok(stream),
-            Some(PeerResponse::Refused(refusal)) => Err(refusal.message),
-            _ => Err("unexpected response".to_owned()),
+            Some(PeerResponse::Refused(refusal)) => Err(refusal),
+            _ => Err(failed("unexpected response")),
         }
     };
-    let mut stream = timeout(ANSWER_TIMEOUT, asked).await.map_err(|_| "it does not answer")??;
-    binaries.receive(&mut stream.incoming, &binary.digest, binary.bytes).await
+    let mut stream = timeout(ANSWER_TIMEOUT, asked).await.map_err(|_| failed("it does not answer"))??;
+    binaries.receive(&mut stream.incoming, &binary.digest, binary.bytes).await.map_err(failed)
 }
 
 /// Handles `UpgradeRequest::Binary`. Any failure is detected by the receiver.
