@@ -3,13 +3,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     net::Ipv4Addr,
     str::FromStr,
 };
 
 use api::EventRecord;
 use model::{
+    error::Refusal,
     ids::{Activation, BadId, Generation, JobKey, TaskKey, Version},
     job::{Band, Check, Health},
     mirror::CopyReport,
@@ -31,7 +31,8 @@ use crate::{
 };
 
 /// One start of a container. It names the bundle and the cgroup: `KEY-GENERATION-RUN`, for instance `1.7.0-1.2.5-0`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{key}-{generation}-{run}")]
 pub struct RunId {
     pub key: TaskKey,
     pub generation: Generation,
@@ -49,12 +50,6 @@ impl RunId {
 impl CopyId {
     pub(crate) fn run(self, run: u32) -> RunId {
         RunId { key: self.key, generation: self.generation, run }
-    }
-}
-
-impl fmt::Display for RunId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}", self.key, self.generation, self.run)
     }
 }
 
@@ -89,7 +84,7 @@ pub enum Event {
     /// A `Store` action completed or failed.
     Stored {
         ticket: Ticket,
-        result: Result<(), String>,
+        result: Result<(), Refusal>,
     },
     Run {
         run: RunId,
@@ -243,7 +238,7 @@ pub enum RunEvent {
     /// The run's bundle and cgroup have been removed.
     Removed,
     /// The in-place update to `version` was applied, or failed without changing anything.
-    Updated { version: Version, result: Result<(), String> },
+    Updated { version: Version, result: Result<(), Refusal> },
     /// The container is still running, but the OOM killer has killed `count` of its processes in total.
     /// `cause` is `OomLimit` or `OomHost`.
     OomKills { count: u64, cause: Cause },

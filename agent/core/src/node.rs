@@ -36,6 +36,7 @@ use std::{
 };
 
 use model::{
+    error::Refusal,
     ids::{Activation, JobKey, NodeId, TaskKey},
     job::Band,
     node::NodeInfo,
@@ -360,7 +361,7 @@ impl NodeCore {
         Some(NodeWarning { text, at_ms: self.now.wall_ms, stuck: true })
     }
 
-    fn on_stored(&mut self, ticket: Ticket, result: Result<(), String>) {
+    fn on_stored(&mut self, ticket: Ticket, result: Result<(), Refusal>) {
         if result.is_ok() {
             self.write_backoff.reset();
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use agent_member::cell::peers::AskError;
 use futures_util::{StreamExt, stream};
 use model::ids::NodeId;
 use oci_image::digest::Digest;
@@ -29,14 +30,13 @@ pub(crate) struct BlobLocations {
 }
 
 /// A node and its response.
-type Answered = (NodeId, Result<ImageResponse, String>);
+type Answered = (NodeId, Result<ImageResponse, AskError>);
 
 impl Images {
     pub(crate) async fn ask(self, node: NodeId, request: ImageRequest) -> Answered {
         let request = ask::Image(request);
         let within = self.inner.timing.request_timeout;
-        let response = self.inner.cell.peers.ask_within(node, &request, within).await;
-        (node, response.map_err(|error| error.to_string()))
+        (node, self.inner.cell.peers.ask_within(node, &request, within).await)
     }
 
     /// Returns all other live full nodes. Workers keep no names or replicas, and never serve images.
@@ -72,7 +72,7 @@ impl Images {
         &self,
         nodes: Vec<NodeId>,
         request: ImageRequest,
-    ) -> BTreeMap<NodeId, Result<ImageResponse, String>> {
+    ) -> BTreeMap<NodeId, Result<ImageResponse, AskError>> {
         let asking = stream::iter(nodes).map(|node| self.clone().ask(node, request.clone()));
         asking.buffer_unordered(MAX_PARALLEL_REQUESTS).collect().await
     }

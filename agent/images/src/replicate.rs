@@ -84,7 +84,7 @@ impl Images {
         &self,
         image: &str,
         replicas: &BTreeSet<NodeId>,
-        failed: &BTreeMap<NodeId, String>,
+        failed: &BTreeMap<NodeId, Refusal>,
     ) -> Option<NodeId> {
         let ledger = self.inner.cell.state();
         let rack = |node: &NodeId| ledger.roster.get(node).and_then(|member| member.labels.get(RACK_LABEL));
@@ -104,23 +104,24 @@ impl Images {
         node: NodeId,
         name: &ImageName,
         progress_sender: &mpsc::Sender<ReplicaProgress>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let request = PeerRequest::Image(ImageRequest::Copy { name: name.clone() });
-        let no_progress = |_| format!("sent no progress for {} s", PROGRESS_TIMEOUT.as_secs());
+        let no_progress =
+            |_| Refusal::failed(format!("sent no progress for {} s", PROGRESS_TIMEOUT.as_secs()));
         let copied = async {
             let begun = timeout(PROGRESS_TIMEOUT, self.inner.cell.peers.begin(node, &request))
                 .await
                 .map_err(no_progress)?;
-            let mut answers = begun.map_err(|error| error.to_string())?;
+            let mut answers = begun.map_err(Refusal::failed)?;
             loop {
                 let answer = timeout(PROGRESS_TIMEOUT, answers.next()).await.map_err(no_progress)?;
-                match answer.map_err(|error| error.to_string())? {
+                match answer.map_err(Refusal::failed)? {
                     PeerResponse::Image(ImageResponse::Copying { done, total }) => {
                         // Progress is best effort, and there may be no receiver.
                         let _ = progress_sender.try_send((node, done, total));
                     }
                     PeerResponse::Image(ImageResponse::Changed { .. }) => return Ok(()),
-                    _ => return Err("sent an unexpected response".into()),
+                    _ => return Err(Refusal::failed("sent an unexpected response")),
                 }
             }
         };

@@ -18,7 +18,7 @@ pub(crate) mod sleepers;
 pub mod stored;
 mod vacancy;
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, thread, time::Duration};
+use std::{collections::BTreeMap, io, net::SocketAddr, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use agent_core::{
     backoff::Backoff,
@@ -87,7 +87,7 @@ pub struct Discovery {
     rules: Rules,
     dns: Dns,
     /// The DNS responder or the reason why it does not run. `None` if it has to be started.
-    resolver: Option<Result<Resolver, String>>,
+    resolver: Option<io::Result<Resolver>>,
     /// Set once the cell has had a job, or its agents need the mesh. Until then, the machine's network is left
     /// alone.
     is_needed: bool,
@@ -257,15 +257,17 @@ impl Discovery {
             return self.dns.pause();
         }
         let resolver = match &self.resolver {
-            Some(known) => known.clone(),
+            Some(known) => known,
             None => {
                 // Even a vacant node starts the responder once, because the packet rules need its port.
                 self.vacancy = Vacancy::renewed(Instant::now());
-                self.resolver.insert(self.dns.start().await).clone()
+                self.resolver.insert(self.dns.start().await)
             }
         };
+        let resolver = resolver.as_ref().cloned().map_err(io::Error::to_string);
         // The packet rules are needed even if names do not work.
-        let range = self.rules.update(services, peers, resolver.clone().ok()).await;
+        let range =
+            self.rules.update(services, peers, resolver.clone().ok()).await.map_err(|why| why.to_string());
         let staying = services.all_tasks().filter(|task| task.phase != Phase::Leaving);
         let prepared = staying.filter_map(|task| task.address).collect();
         send_if_changed(

@@ -298,7 +298,7 @@ fn containers(
         pauses: Default::default(),
         files,
         identities: Default::default(),
-        idmaps: idmaps.map_err(|error| error.to_string()),
+        idmaps,
         store: store.clone(),
         storage,
         mirrors,

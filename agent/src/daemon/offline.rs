@@ -2,6 +2,7 @@
 //! not running.
 
 use std::{
+    io,
     net::{SocketAddr, UdpSocket},
     path::Path,
     time::Duration,
@@ -19,6 +20,7 @@ use oci::{
     cgroup::OtherNode,
     container::LiveRun,
 };
+use sys::os::Context as _;
 
 use super::{AgentError, duplicate_node, open};
 use crate::config::Config;
@@ -80,8 +82,8 @@ pub fn live_runs(dir: &DataDir) -> Vec<Bundle> {
 ///
 /// # Errors
 /// The message says what could not be removed.
-pub fn end_tasks(dir: &DataDir) -> Result<usize, String> {
-    let Some(Identity { node, .. }) = Identity::read(dir).map_err(|error| error.to_string())? else {
+pub fn end_tasks(dir: &DataDir) -> io::Result<usize> {
+    let Some(Identity { node, .. }) = Identity::read(dir).map_err(io::Error::other)? else {
         return Ok(0);
     };
     let runs = live_runs(dir);
@@ -91,15 +93,15 @@ pub fn end_tasks(dir: &DataDir) -> Result<usize, String> {
     }
     let stopped = mirrors::stop_all(dir.path());
     if let Some(cgroups) = &cgroups {
-        cgroups.terminate(Duration::ZERO).map_err(|error| error.to_string())?;
+        cgroups.terminate(Duration::ZERO).map_err(io::Error::other)?;
     }
     // Remove the exit records, because a batch task that exits with code 0 on SIGTERM has not succeeded.
     let removed =
         runs.iter().try_for_each(Bundle::remove_exit_record).and_then(|()| TaskFiles::remove_all(node));
-    removed.map_err(|error| format!("cannot remove the files of runs: {error}"))?;
+    removed.context("cannot remove the files of runs")?;
     mesh::stop(dir.path());
     orphans::remove_network(node)?;
     duplicate_node::EpochFile::remove(node);
-    stopped.map_err(|error| format!("cannot stop the mirrors: {error}"))?;
+    stopped.context("cannot stop the mirrors")?;
     Ok(runs.len())
 }

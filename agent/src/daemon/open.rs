@@ -37,7 +37,7 @@ use gossip::{
 use history::History;
 use host::{clock, private_files, supervision::unsupervised};
 use ledger::{Command, Entry};
-use model::ids::Activation;
+use model::{error::Refusal, ids::Activation};
 use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags};
 use oci::cgroup::Tree;
 use raft::{LedgerCopy, LedgerHandle, ProposeError, known_level};
@@ -227,7 +227,9 @@ fn open_store(
     let path = dir.join("agent.redb");
     let open = || {
         let node = node.clone();
-        let stored = Box::new(move |ticket, result| node.tell(Event::Stored { ticket, result }));
+        let stored = Box::new(move |ticket, result: Result<_, _>| {
+            node.tell(Event::Stored { ticket, result: result.map_err(Refusal::failed) })
+        });
         Store::open(&path, !config.dev, known, stored)
     };
     let again = |why: &str| -> Result<_, AgentError> {

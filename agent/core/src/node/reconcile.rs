@@ -201,7 +201,7 @@ impl NodeCore {
         if let Err(reason) = self.allocate_devices(copy) {
             // An alloc that lacks a device is placed again as a whole.
             let alloc = self.tasks.get(&copy).and_then(Task::alloc);
-            return self.end_for_good(alloc.unwrap_or(copy), reason);
+            return self.end_for_good(alloc.unwrap_or(copy), reason.message);
         }
         self.choose_memory_limit(copy);
         let Some(task) = self.tasks.get_mut(&copy) else { return };

@@ -7,6 +7,7 @@ use std::{
 };
 
 use model::{
+    error::Refusal,
     ids::{Generation, TaskKey},
     task::{Cause, State},
 };
@@ -104,7 +105,7 @@ impl NodeCore {
         }
     }
 
-    pub(crate) fn on_promise_stored(&mut self, result: Result<(), String>) {
+    pub(crate) fn on_promise_stored(&mut self, result: Result<(), Refusal>) {
         let Err(why) = result else { return self.open_session() };
         let Some(opening) = self.opening.as_mut() else { return };
         opening.retry_at = Some(self.now.mono_ms + self.write_backoff.failed(self.now.mono_ms));
@@ -277,7 +278,7 @@ impl NodeCore {
         self.end_and_restart(copy, Cause::Stopped, "restart requested");
     }
 
-    pub(crate) fn on_accept_stored(&mut self, copy: CopyId, result: Result<(), String>) {
+    pub(crate) fn on_accept_stored(&mut self, copy: CopyId, result: Result<(), Refusal>) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let asked = task.accepting.take();
         let answers = self.session.as_ref().is_some_and(|s| Some(s.id) == asked);
@@ -291,7 +292,7 @@ impl NodeCore {
                 self.save(copy.key);
             }
             if answers {
-                self.refuse(copy, OfferRefusal::Store { why });
+                self.refuse(copy, OfferRefusal::Store { why: why.message });
             }
             return;
         }

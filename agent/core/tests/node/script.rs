@@ -19,6 +19,7 @@ use agent_core::{
 };
 use api::PROTOCOL;
 use model::{
+    error::Refusal,
     ids::{Activation, Generation, NodeId, TaskKey, Version},
     job::Check,
     network::Blocks,
@@ -315,7 +316,7 @@ impl Stage {
             "stored" => {
                 let (ticket, changes) = self.stores.pop_front().expect("a store");
                 let result = match words.get(1) {
-                    Some(&"failed") => Err("no space left on device".into()),
+                    Some(&"failed") => Err(Refusal::failed("no space left on device")),
                     _ => Ok(()),
                 };
                 if result.is_ok() {
@@ -391,7 +392,7 @@ impl Stage {
             "exited" => RunEvent::Exited(self.ended(&words[2..])),
             "amended" => {
                 let version = Version { cell: 1, number: words[2].parse().unwrap() };
-                let result = if words.len() > 3 { Err(rest(3)) } else { Ok(()) };
+                let result = if words.len() > 3 { Err(Refusal::failed(rest(3))) } else { Ok(()) };
                 RunEvent::Updated { version, result }
             }
             "removed" => RunEvent::Removed,

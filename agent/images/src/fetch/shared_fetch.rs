@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
+use model::error::Refusal;
 use oci_image::digest::Digest;
 use tokio::sync::watch;
 use tracing::{Instrument, debug_span};
@@ -96,16 +97,16 @@ impl Images {
     ///
     /// # Errors
     /// The first failure. Unlike the start of a task, this does not wait for the image to become available.
-    pub async fn prefetch(&self, name: &str, digest: Digest) -> Result<(), String> {
+    pub async fn prefetch(&self, name: &str, digest: Digest) -> Result<(), Refusal> {
         let images = self.free_if_shared(name, digest).await;
         let mut phase = images.fetch(name, digest);
         let ended = phase.wait_for(|it| !matches!(it, FetchPhase::Locating | FetchPhase::Fetching(_))).await;
-        let ended = ended.map(|it| it.clone()).map_err(|why| why.to_string())?;
+        let ended = ended.map(|it| it.clone()).map_err(Refusal::failed)?;
         if let FetchPhase::Waiting(why) | FetchPhase::Failed(why) = ended {
-            return Err(self.public_text(&why.to_string()));
+            return Err(Refusal::failed(self.public_text(&why.to_string())));
         }
         self.inner.store.mark_used(&digest);
-        images.unpack(digest).await.map_err(|why| self.public_text(&why.message))
+        images.unpack(digest).await.map_err(|why| Refusal::failed(self.public_text(&why.message)))
     }
 
     async fn run_fetch(&self, name: &str, digest: Digest, phase: watch::Sender<FetchPhase>) {

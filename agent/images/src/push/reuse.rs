@@ -92,9 +92,10 @@ impl Images {
         digests: Vec<String>,
     ) -> (NodeId, Vec<StoredBlob>) {
         let response = if node == self.inner.cell.me() {
-            self.blobs_in_images(manifests, digests).await.map_err(|refusal| refusal.message)
+            self.blobs_in_images(manifests, digests).await
         } else {
-            self.clone().ask(node, ImageRequest::HaveInImages { manifests, digests }).await.1
+            let request = ImageRequest::HaveInImages { manifests, digests };
+            self.clone().ask(node, request).await.1.map_err(Refusal::failed)
         };
         match response {
             Ok(ImageResponse::Blobs { blobs, .. }) => (node, blobs),

@@ -10,7 +10,7 @@ mod writer;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::mpsc,
+    sync::{Arc, mpsc},
     thread,
 };
 
@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 use self::{
     load::{load, open},
     owners::KnownOwners,
-    writer::{Job, Writer},
+    writer::{Job, Reply, Writer},
 };
 use crate::dir;
 
@@ -59,6 +59,10 @@ pub enum StoreError {
     Full { path: PathBuf },
     #[error("cannot start the thread that writes {path}: {source}")]
     Thread { path: PathBuf, source: std::io::Error },
+    #[error("no user ids are left for {owner}: {MAX_OWNERS} owners have tasks here")]
+    NoUserIds { owner: String },
+    #[error("the store has shut down")]
+    Closed,
 }
 
 impl StoreError {
@@ -122,7 +126,7 @@ pub struct Store {
 }
 
 /// Called with each ticket when its changes are on disk, or could not be written.
-pub type OnStored = Box<dyn Fn(Ticket, Result<(), String>) + Send>;
+pub type OnStored = Box<dyn Fn(Ticket, Result<(), Arc<StoreError>>) + Send>;
 
 impl Store {
     /// Opens or creates the store, increments the epoch and starts the writer thread.
@@ -156,7 +160,7 @@ impl Store {
     }
 
     /// Replaces the saved state of the estimator.
-    pub async fn save_learned(&self, learned: SavedState) -> Result<(), String> {
+    pub async fn save_learned(&self, learned: SavedState) -> Result<(), Arc<StoreError>> {
         self.request(|reply| Job::Learned(Box::new(learned), reply)).await
     }
 
@@ -165,31 +169,28 @@ impl Store {
         &self,
         jobs: BTreeMap<String, Vec<u8>>,
         endings: Vec<u8>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Arc<StoreError>> {
         self.request(|reply| Job::History(jobs, endings, reply)).await
     }
 
     /// Waits until all earlier changes are on disk.
-    pub async fn flush(&self) -> Result<(), String> {
+    pub async fn flush(&self) -> Result<(), Arc<StoreError>> {
         self.request(Job::Flush).await
     }
 
     /// Returns the number of the owner's user id range on this node. The owner keeps the range as long as
     /// they have a task here.
-    pub async fn owner_id_range(&self, owner: String) -> Result<u32, String> {
+    pub async fn owner_id_range(&self, owner: String) -> Result<u32, Arc<StoreError>> {
         match self.owners.get(&owner) {
             Some(number) => Ok(number),
             None => self.request(|reply| Job::Owner(owner, reply)).await,
         }
     }
 
-    async fn request<T>(
-        &self,
-        job: impl FnOnce(oneshot::Sender<Result<T, String>>) -> Job,
-    ) -> Result<T, String> {
+    async fn request<T>(&self, job: impl FnOnce(Reply<T>) -> Job) -> Result<T, Arc<StoreError>> {
         let (reply, result) = oneshot::channel();
         // If sending fails, `reply` is dropped and the error is reported below.
         let _ = self.jobs.send(job(reply));
-        result.await.unwrap_or_else(|_| Err("the store has shut down".to_string()))
+        result.await.unwrap_or_else(|_| Err(StoreError::Closed.into()))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     net::Ipv4Addr,
     path::{Path, PathBuf},
     sync::Arc,
@@ -25,6 +26,7 @@ use model::{
 use names::{Alias, Canary, JobEntry, ReadyTask, Responder, Sites, Stack, TaskEntry, Zone};
 use nix::mount::{MsFlags, mount};
 use oci_network::Resolver;
+use sys::os::Context as _;
 use tokio::{
     sync::Notify,
     task::{JoinHandle, spawn_blocking},
@@ -71,7 +73,7 @@ pub(super) struct Dns {
     written: LocalServices,
     peers: Arc<Peers>,
     /// The write that is under way.
-    writing: Option<JoinHandle<Result<LocalServices, String>>>,
+    writing: Option<JoinHandle<io::Result<LocalServices>>>,
     /// Why the last write has failed.
     failure: Option<String>,
     backoff: Backoff,
@@ -144,7 +146,7 @@ impl Dns {
     }
 
     /// Starts the responder, or finds the running one.
-    pub(super) async fn start(&mut self) -> Result<Resolver, String> {
+    pub(super) async fn start(&mut self) -> io::Result<Resolver> {
         // A damaged zone is replaced by an empty one, so force the next write even if nothing has changed.
         self.finish_write().await;
         self.written = LocalServices::default();
@@ -155,13 +157,12 @@ impl Dns {
         let cell = self.tasks.cell_name.clone();
         let ended = self.ended.clone();
         let started = spawn_blocking(move || {
-            private_files::create_directory(&dir)
-                .map_err(|e| format!("cannot create {}: {e}", dir.display()))?;
+            private_files::create_directory(&dir).context(format_args!("cannot create {}", dir.display()))?;
             if !Zone::is_readable(&dir) {
                 let empty = Zone { cell, suffix: SUFFIX.to_string(), ..Zone::default() };
-                empty.write(&dir).map_err(|e| format!("cannot write to {}: {e}", dir.display()))?;
+                empty.write(&dir).context(format_args!("cannot write to {}", dir.display()))?;
             }
-            let responder = Responder::start(&exe, &dir, &cgroups).map_err(|e| e.to_string())?;
+            let responder = Responder::start(&exe, &dir, &cgroups).map_err(io::Error::other)?;
             let port = responder.port();
             // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
             thread::spawn(move || {
@@ -170,7 +171,7 @@ impl Dns {
             });
             Ok(Resolver { addresses, port })
         });
-        started.await.map_err(|e| e.to_string())?
+        started.await?
     }
 
     /// Stops the responder. Starting tasks then wait for the next one.
@@ -242,9 +243,9 @@ impl Dns {
     /// Waits for the write in progress, if any. Returns the error if the last write failed.
     pub(super) async fn finish_write(&mut self) -> Option<String> {
         if let Some(writing) = &mut self.writing {
-            let result = writing.await.unwrap_or_else(|error| Err(error.to_string()));
+            let result = writing.await.unwrap_or_else(|error| Err(error.into()));
             self.writing = None;
-            self.failure = result.map(|written| self.written = written).err();
+            self.failure = result.map(|written| self.written = written).err().map(|why| why.to_string());
             if self.failure.is_some() {
                 self.retry_pause = Duration::from_millis(self.backoff.failed(clock::now().mono_ms));
                 self.next_store = Some(Instant::now() + STORE_DELAY.max(self.retry_pause));
@@ -445,7 +446,7 @@ struct Write {
 
 impl Write {
     /// Completes the zone and writes it. Returns the services that were written.
-    async fn run(self) -> Result<LocalServices, String> {
+    async fn run(self) -> io::Result<LocalServices> {
         let Write { mut zone, mut stacks, services, tasks, status, data, dir } = self;
         let all: BTreeSet<_> =
             clients(&services).into_iter().map(|it| (it.address, it.group.clone())).collect();
@@ -471,9 +472,9 @@ impl Write {
                 send_if_changed(&status.named_gangs, gangs.collect());
             }
             let stored = data.map_or(Ok(()), |data| stored::write_services(&data, &services.list));
-            written.and(stored).map(|()| services).map_err(|e| format!("cannot write {}: {e}", dir.display()))
+            written.and(stored).map(|()| services).context(format_args!("cannot write {}", dir.display()))
         });
-        written.await.map_err(|e| e.to_string())?
+        written.await?
     }
 }
 

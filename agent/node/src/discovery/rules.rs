@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     net::{Ipv4Addr, SocketAddrV4},
     sync::Arc,
 };
@@ -99,7 +100,7 @@ impl Rules {
         local: &LocalServices,
         peers: &Arc<Peers>,
         resolver: Option<Resolver>,
-    ) -> Result<Ipv4Net, String> {
+    ) -> io::Result<Ipv4Net> {
         let before = self.written.take();
         let topology = self.enable(local, peers, resolver, before.as_ref().map(|it| &it.topology)).await?;
         let range = topology.services;
@@ -148,7 +149,7 @@ impl Rules {
         if update != Update::default() {
             let containers = self.containers.clone();
             let applied = spawn_blocking(move || containers.networks.update(&update));
-            applied.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+            applied.await?.map_err(io::Error::other)?;
         }
         self.sweeper.sweep(stale);
         self.written = Some(Written { topology, redirects, public, ..written });
@@ -196,11 +197,12 @@ impl Rules {
         peers: &Peers,
         resolver: Option<Resolver>,
         before: Option<&Topology>,
-    ) -> Result<Topology, String> {
+    ) -> io::Result<Topology> {
         let all_blocks = peers.values().flat_map(|peer| peer.blocks.all()).chain(local.blocks.all());
         let fixed_range = before.map(|before| before.services).or(self.service_range);
+        let no_block = || io::Error::other("this node has no block of addresses yet");
         let wanted = Topology {
-            address: local.blocks.mesh_address().ok_or("this node has no block of addresses yet")?,
+            address: local.blocks.mesh_address().ok_or_else(no_block)?,
             blocks: local.blocks.all().collect(),
             ranges: all_blocks.map(range_of).collect::<BTreeSet<_>>().into_iter().collect(),
             services: fixed_range.unwrap_or_default(),
@@ -218,12 +220,12 @@ impl Rules {
                 match containers.networks.enable(&topology) {
                     Ok(()) => return Ok(topology),
                     Err(error @ Error::ServiceOverlap { .. }) => refused = refused.or(Some(error)),
-                    Err(error) => return Err(error.to_string()),
+                    Err(error) => return Err(io::Error::other(error)),
                 }
             }
-            Err(refused.map(|error| error.to_string()).unwrap_or_default())
+            Err(refused.map_or_else(|| io::ErrorKind::AddrInUse.into(), io::Error::other))
         });
-        enabled.await.map_err(|e| e.to_string())?
+        enabled.await?
     }
 }
 

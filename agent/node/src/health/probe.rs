@@ -11,10 +11,13 @@ use std::{
 
 use agent_core::event::PortsNeeded;
 use host::own_thread::in_own_thread;
-use model::job::{Health, Probe, expand::expand};
+use model::{
+    error::Refusal,
+    job::{Health, Probe, expand::expand},
+};
 use oci::{
     attach::exec::{self, Exec},
-    bundle::Bundle,
+    bundle::{self, Bundle},
 };
 use tokio::{
     task::spawn_blocking,
@@ -94,7 +97,7 @@ pub(crate) async fn watch(health: Health, of: Target, mut good: bool, mut tell: 
         let begun = Instant::now();
         let attempt = match (&of, &command) {
             (_, Some(Ok(command))) => command.once(health.timeout_ms).await,
-            (_, Some(Err(why))) => Attempt::new(false, why.clone()),
+            (_, Some(Err(why))) => Attempt::new(false, why.to_string()),
             (Target::Port(to), None) => once(&health, *to).await,
             (Target::Container { .. }, None) => Attempt::new(false, "there is no port to check".to_string()),
         };
@@ -129,14 +132,14 @@ pub async fn run_command(
     bundle: Bundle,
     words: Vec<String>,
     timeout_ms: u64,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
     let Attempt { ok, text, .. } = Command::new(exe, bundle, words).await?.once(timeout_ms).await;
-    if ok { Ok(()) } else { Err(text) }
+    if ok { Ok(()) } else { Err(Refusal::failed(text)) }
 }
 
 /// Returns the environment variables of a container's program.
-pub(crate) fn environment(bundle: &Bundle) -> Result<BTreeMap<String, String>, String> {
-    let spec = bundle.spec().map_err(|error| error.to_string())?;
+pub(crate) fn environment(bundle: &Bundle) -> Result<BTreeMap<String, String>, bundle::Error> {
+    let spec = bundle.spec()?;
     let pairs = spec.process().iter().flat_map(|process| process.env().iter().flatten());
     Ok(pairs
         .filter_map(|pair| pair.split_once('='))
@@ -155,21 +158,21 @@ struct Command {
 
 impl Command {
     /// Expands variables in the command with the container's environment.
-    async fn new(exe: PathBuf, bundle: Bundle, words: Vec<String>) -> Result<Command, String> {
+    async fn new(exe: PathBuf, bundle: Bundle, words: Vec<String>) -> Result<Command, Refusal> {
         let shown = words.join(" ");
         let of = bundle.clone();
         let args = spawn_blocking(move || {
-            let env = environment(&of)?;
+            let env = environment(&of).map_err(Refusal::failed)?;
             let mut left = MAX_COMMAND_BYTES;
-            let expanded = |word: &String| -> Result<String, String> {
-                let word = expand(word, &env).map_err(|e| e.to_string())?;
+            let expanded = |word: &String| -> Result<String, Refusal> {
+                let word = expand(word, &env).map_err(Refusal::invalid)?;
                 let too_long = || format!("its command is larger than {} KiB", MAX_COMMAND_BYTES >> 10);
-                left = left.checked_sub(word.len()).ok_or_else(too_long)?;
+                left = left.checked_sub(word.len()).ok_or_else(|| Refusal::invalid(too_long()))?;
                 Ok(word)
             };
             words.iter().map(expanded).collect::<Result<_, _>>()
         });
-        let args: Vec<String> = args.await.map_err(|e| e.to_string())??;
+        let args: Vec<String> = args.await.map_err(Refusal::failed)??;
         Ok(Command { exe, bundle, exec: Arc::new(Exec { args, ..Exec::default() }), shown })
     }
 

@@ -16,31 +16,25 @@ const MIN_INOTIFY_INSTANCES: u64 = 128;
 pub fn prepare() -> Vec<String> {
     let processes = check_sysctl("kernel.pid_max", MIN_PID_MAX, "processes");
     let inotify = check_sysctl("fs.inotify.max_user_instances", MIN_INOTIFY_INSTANCES, "inotify instances");
-    [raise_open_files().err(), processes, inotify].into_iter().flatten().collect()
+    [raise_open_files(), processes, inotify].into_iter().flatten().collect()
 }
 
-fn raise_open_files() -> Result<(), String> {
-    let (soft, hard) =
-        getrlimit(Resource::RLIMIT_NOFILE).map_err(|e| format!("cannot read the open file limit: {e}"))?;
-    if soft >= MIN_OPEN_FILES {
-        return Ok(());
+/// Returns a warning if the limit remains too low.
+fn raise_open_files() -> Option<String> {
+    let (soft, hard) = match getrlimit(Resource::RLIMIT_NOFILE) {
+        Ok(limits) => limits,
+        Err(error) => return Some(format!("cannot read the open file limit: {error}")),
+    };
+    if soft >= MIN_OPEN_FILES
+        || setrlimit(Resource::RLIMIT_NOFILE, MIN_OPEN_FILES, hard.max(MIN_OPEN_FILES)).is_ok()
+    {
+        return None;
     }
-    let raised = setrlimit(Resource::RLIMIT_NOFILE, MIN_OPEN_FILES, hard.max(MIN_OPEN_FILES)).or_else(|_| {
-        // Without CAP_SYS_RESOURCE, the hard limit cannot be raised.
-        setrlimit(Resource::RLIMIT_NOFILE, hard.min(MIN_OPEN_FILES), hard)
-    });
-    match raised {
-        Ok(())
-            if hard >= MIN_OPEN_FILES
-                || getrlimit(Resource::RLIMIT_NOFILE).is_ok_and(|(s, _)| s >= MIN_OPEN_FILES) =>
-        {
-            Ok(())
-        }
-        _ => Err(format!(
-            "only {} files may be open at once, which is too few for hundreds of tasks (LimitNOFILE={MIN_OPEN_FILES} in a unit)",
-            hard.max(soft)
-        )),
-    }
+    // Without CAP_SYS_RESOURCE, the hard limit cannot be raised. The warning applies whether or not this works.
+    let _ = setrlimit(Resource::RLIMIT_NOFILE, hard.min(MIN_OPEN_FILES), hard);
+    Some(format!(
+        "only {hard} files may be open at once, which is too few for hundreds of tasks (LimitNOFILE={MIN_OPEN_FILES} in a unit)"
+    ))
 }
 
 fn check_sysctl(sysctl: &str, wanted: u64, what: &str) -> Option<String> {

@@ -11,7 +11,7 @@ pub mod throw_away;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -22,12 +22,13 @@ use agent_member::{
     identity::Identity,
     journal::Journal,
 };
-use model::ids::NodeId;
+use model::{error::Refusal, ids::NodeId};
 use oci::{
     cgroup::{OtherNode, Tree},
     container::{self, BundleLocation, ShimProcess},
 };
 use oci_network::{Networks, NodeAccess};
+use sys::os::Context as _;
 use tokio::{task::spawn_blocking, time::sleep};
 use wire::diagnosis::Orphan;
 
@@ -164,14 +165,14 @@ pub async fn end(
     tree: Tree,
     journal: &Journal,
     which: impl Fn(NodeId) -> bool + Send + 'static,
-) -> Result<Vec<Orphan>, String> {
+) -> Result<Vec<Orphan>, Refusal> {
     let ended = spawn_blocking(move || {
         let end = |found: Found| (end_one(&found), found.orphan);
         find(&tree).into_iter().filter(|found| which(found.orphan.node)).map(end).collect::<Vec<_>>()
     });
     let mut gone = Vec::new();
     let mut failed = Vec::new();
-    for (result, orphan) in ended.await.map_err(|error| error.to_string())? {
+    for (result, orphan) in ended.await.map_err(Refusal::failed)? {
         match result {
             Ok(()) => {
                 let done = if orphan.containers == 0 { "removed" } else { "ended" };
@@ -181,33 +182,30 @@ pub async fn end(
             Err(why) => failed.push(format!("cannot stop {}: {why}", orphan)),
         }
     }
-    if failed.is_empty() { Ok(gone) } else { Err(failed.join("; ")) }
+    if failed.is_empty() { Ok(gone) } else { Err(Refusal::failed(failed.join("; "))) }
 }
 
-fn end_one(found: &Found) -> Result<(), String> {
+fn end_one(found: &Found) -> io::Result<()> {
     if let Some(tree) = &found.tree {
         // The DNS responder and the mesh are in these cgroups, too.
-        tree.terminate(GRACE_PERIOD).map_err(|error| error.to_string())?;
+        tree.terminate(GRACE_PERIOD).map_err(io::Error::other)?;
     }
     // The mesh is not looked up by its directory, which may belong to another node by now.
     remove_network(found.orphan.node)?;
     let data = Path::new(&found.orphan.dir);
     // The mirror processes have ended with the cgroups. If the directory has a new node, the mounts may be that node's.
     if holder(data, true) == Home::Gone && !data.join(THROW_AWAY).exists() {
-        crate::storage::mirrors::abort_all(data)
-            .map_err(|error| format!("cannot unmount its mirrors: {error}"))?;
+        crate::storage::mirrors::abort_all(data).context("cannot unmount its mirrors")?;
     }
     match throw_away::is_left(data) {
-        true => {
-            throw_away::delete(data).map_err(|error| format!("cannot delete {}: {error}", data.display()))
-        }
+        true => throw_away::delete(data).context(format_args!("cannot delete {}", data.display())),
         false => Ok(()),
     }
 }
 
 /// Removes the links, packet rules and routes of a node that has no containers and no agent any more.
-pub fn remove_network(node: NodeId) -> Result<(), String> {
-    Networks::new(node.0, NodeAccess::default()).disable().map_err(|error| error.to_string())?;
+pub fn remove_network(node: NodeId) -> io::Result<()> {
+    Networks::new(node.0, NodeAccess::default()).disable().map_err(io::Error::other)?;
     record::remove(node);
     Ok(())
 }

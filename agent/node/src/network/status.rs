@@ -9,7 +9,10 @@ use std::{
 
 use agent_core::{event::Sleeper, network::addresses::TaskAddress, record::CopyId};
 use host::sync::locked;
-use model::ids::{Generation, JobKey};
+use model::{
+    error::Refusal,
+    ids::{Generation, JobKey},
+};
 use tokio::{sync::watch, time::timeout};
 use wire::diagnosis::{FailedPort, RefusedConnection};
 
@@ -59,7 +62,7 @@ impl NetworkStatus {
     ///
     /// # Errors
     /// Returns a message for the user if the packet rules cannot be written.
-    pub(crate) async fn await_prepared(&self, address: TaskAddress) -> Result<(), String> {
+    pub(crate) async fn await_prepared(&self, address: TaskAddress) -> Result<(), Refusal> {
         let mut rules = self.rules.subscribe();
         let decided = rules.wait_for(|rules| rules.prepared.contains(&address) || rules.failure.is_some());
         let failure = match timeout(RULES_TIMEOUT, decided).await {
@@ -67,7 +70,7 @@ impl NetworkStatus {
             Ok(Err(_)) | Err(_) => Some("its packet rules were not written in time".to_string()),
         };
         if let Some(failure) = failure {
-            return Err(format!("cannot set up the task's network: {failure}"));
+            return Err(Refusal::failed(format!("cannot set up the task's network: {failure}")));
         }
         let mut named = self.named.subscribe();
         // After the timeout the task starts anyway, and its names follow.

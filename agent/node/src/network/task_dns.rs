@@ -1,7 +1,7 @@
 //! Chooses the DNS server for a task. `discovery` runs the responder and reports whether it works, and
 //! `runner` queries this module at each start.
 
-use std::{net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{io, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use agent_member::dir::store::Store;
 use model::{ids::NodeId, network::Ipv4Net};
@@ -75,9 +75,9 @@ impl TaskDns {
     }
 
     /// Returns the DNS server address of an owner or stack. Each has its own.
-    pub async fn address(&self, owner: &str, stack: Option<&str>) -> Result<Ipv4Addr, String> {
+    pub async fn address(&self, owner: &str, stack: Option<&str>) -> io::Result<Ipv4Addr> {
         let name = stack.map_or_else(|| owner.to_string(), |stack| format!("{owner}/{stack}"));
-        let number = self.store.owner_id_range(name).await?;
+        let number = self.store.owner_id_range(name).await.map_err(io::Error::other)?;
         // 0 is the network's address.
         let offset = (number + 1) & self.addresses.hostmask().to_bits();
         Ok(Ipv4Addr::from_bits(self.addresses.network().to_bits() | offset))

@@ -1,6 +1,7 @@
 //! The state that all runs on a node share, and the removal of an ended run.
 
 use std::{
+    io,
     os::fd::AsFd,
     path::PathBuf,
     sync::{Arc, atomic::AtomicBool},
@@ -73,7 +74,7 @@ pub struct Containers {
     pub identities: super::Identities,
     /// Whether ID-mapped mounts work, or why they do not. Containers with a user namespace need them for
     /// their image layers.
-    pub idmaps: Result<(), String>,
+    pub idmaps: Result<(), oci::storage::rootfs::Error>,
     /// Assigns a number to each job owner, from which the owner's user namespace range is derived.
     pub store: Store,
     pub storage: Storage,
@@ -114,7 +115,7 @@ impl Containers {
     }
 
     /// Kills the run's remaining processes, removes its cgroup and bundle, and retains its logs and files.
-    pub(super) fn remove(&self, run: RunId, outcome: RunOutcome) -> Result<(), String> {
+    pub(super) fn remove(&self, run: RunId, outcome: RunOutcome) -> io::Result<()> {
         self.mirrors.expect_exit(&self.bundle(run));
         self.deadlines.forget(run);
         self.identities.end(run);
@@ -123,26 +124,26 @@ impl Containers {
                 return Err(why);
             }
             // The bundle stays for the next agent, and `covey logs` still finds the log in it.
-            container::stop(&self.bundle(run)).map_err(|e| e.to_string())?;
+            container::stop(&self.bundle(run)).map_err(io::Error::other)?;
         }
         self.files.remove(run)?;
         self.release_share(run);
-        self.tree.leave_group(&run.to_string()).map_err(|e| e.to_string())?;
+        self.tree.leave_group(&run.to_string()).map_err(io::Error::other)?;
         self.storage.anonymous.run_ended();
         Ok(())
     }
 
-    fn remove_run(&self, run: RunId, outcome: RunOutcome) -> Result<(), String> {
+    fn remove_run(&self, run: RunId, outcome: RunOutcome) -> io::Result<()> {
         let bundle = self.bundle(run);
         let name = run.to_string();
         self.networks.detach(&name);
         if bundle.dir().exists() {
-            self.storage.logs.retain(run, &bundle.log(), outcome).map_err(|e| e.to_string())?;
+            self.storage.logs.retain(run, &bundle.log(), outcome).map_err(io::Error::other)?;
             let config = bundle.config().ok();
             if config.is_none() {
                 // Without the configuration the cgroup paths are unknown, but the cgroups have the run's
                 // name.
-                self.tree.kill(&name).and_then(|()| self.tree.remove(&name)).map_err(|e| e.to_string())?;
+                self.tree.kill(&name).and_then(|()| self.tree.remove(&name)).map_err(io::Error::other)?;
             }
             let layer = bundle.layer();
             // If the files cannot be retained, they are deleted, so that the removal does not wait. If disk
@@ -156,7 +157,7 @@ impl Containers {
             if let Err(error) = retire(&layer) {
                 tracing::warn!("{run}: cannot return its unused disk space to its pool: {error}");
             }
-            container::remove(&bundle).map_err(|e| e.to_string())?;
+            container::remove(&bundle).map_err(io::Error::other)?;
             if let Some(project) = config.and_then(|config| config.project)
                 && let Some(quotas) = &self.quotas
                 && let Err(error) = quotas.set_limit(project, None)
@@ -165,7 +166,7 @@ impl Containers {
             }
             Ok(())
         } else {
-            self.tree.kill(&name).and_then(|()| self.tree.remove(&name)).map_err(|e| e.to_string())
+            self.tree.kill(&name).and_then(|()| self.tree.remove(&name)).map_err(io::Error::other)
         }
     }
 

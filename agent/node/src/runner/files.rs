@@ -27,6 +27,7 @@ use model::{
     node::NodeInfo,
 };
 use oci::bundle::{Bind, BindKind, Bundle, BundleConfig};
+use sys::os::Context as _;
 use tokio::{
     sync::{oneshot, watch},
     time::sleep,
@@ -146,11 +147,11 @@ impl TaskFiles {
     }
 
     /// Deletes the files of a run, if it has any. Blocking.
-    pub(super) fn remove(&self, run: RunId) -> Result<(), String> {
+    pub(super) fn remove(&self, run: RunId) -> io::Result<()> {
         if let Some(followed) = locked(&self.followed).remove(&run) {
             followed.end();
         }
-        self.root.remove(run).map_err(|error| format!("cannot delete its files and secrets: {error}"))
+        self.root.remove(run).context("cannot delete its files and secrets")
     }
 
     /// Deletes the files of every run for which `stays` returns false.
@@ -163,7 +164,7 @@ impl TaskFiles {
     }
 
     /// The values that these files need.
-    async fn inputs(&self, run: RunId, owner: &str, files: &Files, age: Age) -> Result<Inputs, String> {
+    async fn inputs(&self, run: RunId, owner: &str, files: &Files, age: Age) -> Result<Inputs, Refusal> {
         let mut inputs = Inputs::default();
         for name in files.secret_names() {
             let key = SecretKey { owner: owner.into(), name: name.into() };
@@ -171,11 +172,8 @@ impl TaskFiles {
                 Age::Newest => self.secrets.newest(run.key, &key).await,
                 Age::AsInOwnLedger => self.secrets.current(run.key, &key).await,
             };
-            let explained = |Refusal { message, hint, .. }| match hint {
-                Some(hint) => format!("{message}; {hint}"),
-                None => message,
-            };
-            inputs.secrets.insert(key.name, value.map_err(explained)?);
+
+            inputs.secrets.insert(key.name, value.map_err(Refusal::with_inline_hint)?);
         }
         if files.entries().flat_map(|file| file.pieces()).any(|piece| matches!(piece, Piece::Label(_))) {
             inputs.labels = self.labels.clone();
@@ -261,7 +259,7 @@ impl Watched {
                 let inputs = shared.inputs(start.run, &start.spec.job.owner, files, Age::Newest).await;
                 match inputs.and_then(|inputs| render(&start.spec.job, files, &inputs, &start.env)) {
                     Ok(rendered) => return rendered,
-                    Err(why) => self.tell(RunEvent::Phase(why)),
+                    Err(why) => self.tell(RunEvent::Phase(why.message)),
                 }
                 tokio::select! {
                     // This cannot fail, because `TaskFiles` keeps the sender alive.

@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
 use agent_core::event::{RunEvent, StartRun};
 use model::job::container::{NfsShare, Source};
 use oci::bundle::{Bind, BindKind, NfsMount};
+use sys::os::Context as _;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpStream, lookup_host},
@@ -106,7 +107,7 @@ pub(super) async fn next_outage(servers: &BTreeSet<SocketAddr>) -> String {
         sleep(PING_INTERVAL).await;
         match ping_all(servers).await {
             Ok(()) => failures = 0,
-            Err(why) if failures + 1 >= MAX_FAILED_PINGS => return why,
+            Err(why) if failures + 1 >= MAX_FAILED_PINGS => return why.to_string(),
             Err(_) => failures += 1,
         }
     }
@@ -126,9 +127,9 @@ async fn find_server(share: &NfsShare) -> io::Result<SocketAddr> {
     Err(last_error)
 }
 
-async fn ping_all(servers: &BTreeSet<SocketAddr>) -> Result<(), String> {
+async fn ping_all(servers: &BTreeSet<SocketAddr>) -> io::Result<()> {
     for server in servers {
-        ping(*server).await.map_err(|error| format!("the NFS server {server} does not respond: {error}"))?;
+        ping(*server).await.context(format_args!("the NFS server {server} does not respond"))?;
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use host::sync::locked;
-use sys::os::if_found;
+use sys::os::{Context as _, if_found};
 
 /// The path from which the agent starts its helper processes. It always refers to the running binary.
 pub const RUNNING_BINARY: &str = "/proc/self/exe";
@@ -35,15 +35,14 @@ impl OwnBinary {
 
     /// Returns a path that a container can mount. The kernel cannot mount a deleted file, so this copies the binary
     /// if the installed file is no longer the running one. Blocks.
-    pub(super) fn mountable(&self) -> Result<PathBuf, String> {
+    pub(super) fn mountable(&self) -> io::Result<PathBuf> {
         let id = |path: &Path| fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
         if id(&self.installed) == id(&self.running) {
             return Ok(self.installed.clone());
         }
-        self.copy_once().map_err(|error| {
-            let installed = self.installed.display();
-            format!("cannot copy covey's binary after {installed} was deleted or replaced: {error}")
-        })?;
+        let installed = self.installed.display();
+        self.copy_once()
+            .context(format!("cannot copy covey's binary after {installed} was deleted or replaced"))?;
         Ok(self.copy.clone())
     }
 

@@ -23,7 +23,11 @@ use agent_core::{
 };
 use agent_member::handles::node_handle::NodeHandle;
 use host::{sync::locked, ticks::tick};
-use model::{ceilings::NodeCeilings, job::quantity::format_bytes};
+use model::{
+    ceilings::NodeCeilings,
+    error::{ErrorCode, Refusal},
+    job::quantity::format_bytes,
+};
 use nix::sys::statvfs::statvfs;
 use oci::{
     bundle::{Bundle, BundleConfig, bundles_in},
@@ -171,7 +175,7 @@ impl Containers {
     }
 
     /// Sets how much of the tmpfs a run's files take, unless that exceeds its owner's share.
-    pub(super) fn reserve_files(&self, run: RunId, bytes: u64) -> Result<(), String> {
+    pub(super) fn reserve_files(&self, run: RunId, bytes: u64) -> Result<(), Refusal> {
         let mut runs = locked(&self.shares.runs);
         let Some(share) = runs.get(&run) else { return Ok(()) };
         let owner = &share.owner;
@@ -181,9 +185,9 @@ impl Containers {
         if bytes > share.file_bytes && used - share.file_bytes + bytes > limit {
             let limit = format_bytes(limit);
             self.files.journal.tenant_limit(owner, "files and secrets", &limit, None);
-            return Err(format!(
-                "the files and secrets of {owner}'s tasks would exceed {limit} on this node"
-            ));
+            let message =
+                format!("the files and secrets of {owner}'s tasks would exceed {limit} on this node");
+            return Err(Refusal::new(ErrorCode::OverQuota, message, None));
         }
         runs.entry(run).and_modify(|share| share.file_bytes = bytes);
         Ok(())

@@ -1,7 +1,7 @@
 //! Changes the limits and the files of a running container.
 
 use agent_core::event::{Event, RunEvent, UpdateRun};
-use model::{job::Kind, resources::CPU};
+use model::{error::Refusal, job::Kind, resources::CPU};
 use tokio::task::spawn_blocking;
 
 use super::{Runner, prepare};
@@ -30,7 +30,7 @@ impl Runner {
                         &run.generation.to_string(),
                         to.request.get(CPU),
                     );
-                    return limited.map_err(|e| e.to_string()).inspect_err(|e| tracing::warn!("{run}: {e}"));
+                    return limited.map_err(Refusal::failed).inspect_err(|e| tracing::warn!("{run}: {e}"));
                 }
                 let new_oom_score = Some(prepare::oom_score(&containers, &to))
                     .filter(|score| *score != prepare::oom_score(&containers, &from));
@@ -41,9 +41,9 @@ impl Runner {
                 from.io.disk = disk;
                 to_limits.io.disk = disk;
                 let bundle = containers.bundle(run);
-                let config = bundle.config().map_err(|e| e.to_string())?;
+                let config = bundle.config().map_err(Refusal::failed)?;
                 let cgroup = containers.tree.with_io(config.cgroup, &to_limits);
-                cgroup.change_limits(&from, &to_limits).map_err(|e| e.to_string())?;
+                cgroup.change_limits(&from, &to_limits).map_err(Refusal::failed)?;
                 containers.update_share(run, prepare::max_processes(&to));
                 if let Some(score) = new_oom_score {
                     cgroup.change_oom_score(score);
@@ -58,7 +58,7 @@ impl Runner {
                 }
                 Ok(())
             });
-            let result = done.await.unwrap_or_else(|_| Err("the change was interrupted".to_string()));
+            let result = done.await.unwrap_or_else(|_| Err(Refusal::failed("the change was interrupted")));
             if has_new_files
                 && result.is_err()
                 && let Err(why) = shared.change_files(run, old_files).await

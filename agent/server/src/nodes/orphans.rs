@@ -39,5 +39,5 @@ fn unreachable(name: &str, why: &str) -> Refusal {
 /// Ends the orphaned containers on this host.
 pub(crate) async fn prune_local(nodes: &Nodes) -> Result<Vec<Orphan>, Refusal> {
     let ended = orphans::end(nodes.tree.clone(), &nodes.journal, |_| true).await;
-    ended.map_err(|why| Refusal::new(ErrorCode::Failed, why, Some("`covey cell doctor` shows what is left")))
+    ended.map_err(|why| why.with_hint("`covey cell doctor` shows what is left"))
 }

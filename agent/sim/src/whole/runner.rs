@@ -6,6 +6,7 @@ use agent_core::event::{
     ContainerExit, Event, Eviction, Fault, RunEvent, RunId, Signal, StartRun, UpdateRun,
 };
 use model::{
+    error::Refusal,
     ids::NodeId,
     job::{
         Check, Kind,
@@ -168,7 +169,7 @@ impl World {
             if !matches!(this.stage, Stage::Running { .. }) {
                 return;
             }
-            let result = if refused { Err("injected fault".to_string()) } else { Ok(()) };
+            let result = if refused { Err(Refusal::failed("injected fault")) } else { Ok(()) };
             if result.is_ok() {
                 if !kills && this.limit.get(MEMORY) < MEMORY_USE {
                     this.defect = None;

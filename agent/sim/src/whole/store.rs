@@ -10,6 +10,7 @@ use agent_core::{
     record::TaskRecord,
 };
 use model::{
+    error::Refusal,
     ids::{Activation, NodeId, TaskKey},
     node::FailureRecord,
 };
@@ -82,16 +83,16 @@ impl World {
         }
     }
 
-    fn flush(&mut self, id: NodeId) -> Option<(Ticket, Result<(), String>)> {
+    fn flush(&mut self, id: NodeId) -> Option<(Ticket, Result<(), Refusal>)> {
         let full = !self.faults_stopped && chance(5);
         let machine = self.machines.get_mut(&id)?;
         let store = &mut machine.store;
         let (ticket, changes) = store.waiting.pop_front()?;
         if let Some(fault) = machine.disk_fault {
-            return Some((ticket, Err(format!("the disk is {fault:?}"))));
+            return Some((ticket, Err(Refusal::failed(format!("the disk is {fault:?}")))));
         }
         if full {
-            return Some((ticket, Err("no space left".into())));
+            return Some((ticket, Err(Refusal::failed("no space left"))));
         }
         store.write(changes);
         Some((ticket, Ok(())))

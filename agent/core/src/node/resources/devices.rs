@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::error::Refusal;
+
 use crate::{
     device::Device,
     event::{Action, of_node},
@@ -79,7 +81,7 @@ impl NodeCore {
     ///
     /// # Errors
     /// Returns a user-facing reason if devices have disappeared since the task was accepted.
-    pub(crate) fn allocate_devices(&mut self, copy: CopyId) -> Result<(), String> {
+    pub(crate) fn allocate_devices(&mut self, copy: CopyId) -> Result<(), Refusal> {
         let Some(task) = self.tasks.get(&copy).filter(|task| task.record.devices.is_empty()) else {
             return Ok(());
         };
@@ -92,9 +94,8 @@ impl NodeCore {
             let mut free =
                 self.config.devices.iter().filter(|device| device.resource == name).filter(is_free);
             for _ in 0..wanted {
-                paths.push(
-                    free.next().ok_or_else(|| format!("the node has no free {name} any more"))?.path.clone(),
-                );
+                let gone = || Refusal::failed(format!("the node has no free {name} any more"));
+                paths.push(free.next().ok_or_else(gone)?.path.clone());
             }
         }
         if let Some(task) = self.tasks.get_mut(&copy).filter(|_| !paths.is_empty()) {

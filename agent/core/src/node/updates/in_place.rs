@@ -6,6 +6,7 @@
 
 use model::{
     change::{Change as Asked, describe, growth, required_change},
+    error::Refusal,
     ids::Version,
     resources::MEMORY,
     task::TaskSpec,
@@ -82,13 +83,13 @@ impl NodeCore {
         Err(UpdateRefusal::Short { resource: resource.to_string(), wanted, free })
     }
 
-    pub(crate) fn on_next_stored(&mut self, copy: CopyId, result: Result<(), String>) {
+    pub(crate) fn on_next_stored(&mut self, copy: CopyId, result: Result<(), Refusal>) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.update_write = None;
         if let Err(why) = result
             && let Some(next) = task.record.pending_update.take()
         {
-            self.refuse_update(copy, next.version, UpdateRefusal::Store { why });
+            self.refuse_update(copy, next.version, UpdateRefusal::Store { why: why.message });
         }
         self.reconcile(copy);
     }
@@ -128,7 +129,7 @@ impl NodeCore {
         self.out.push(Action::Update(Box::new(UpdateRun { run, version, from, to })));
     }
 
-    pub(crate) fn on_updated(&mut self, copy: CopyId, version: Version, result: Result<(), String>) {
+    pub(crate) fn on_updated(&mut self, copy: CopyId, version: Version, result: Result<(), Refusal>) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if let Some(run) = task.run.as_mut() {
             run.updating_to = None;
@@ -139,7 +140,7 @@ impl NodeCore {
         let Err(why) = result else { return self.store_next_update(copy) };
         task.record.pending_update = None;
         self.save(copy.key);
-        self.refuse_update(copy, version, UpdateRefusal::Impossible { why });
+        self.refuse_update(copy, version, UpdateRefusal::Impossible { why: why.message });
     }
 
     /// Makes the new version the task's version. If this write is lost, the next agent applies the update again.

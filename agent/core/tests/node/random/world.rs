@@ -8,6 +8,7 @@ use agent_core::{
     record::TaskRecord,
 };
 use model::{
+    error::Refusal,
     ids::{JobKey, TaskKey},
     job::Kind,
     task::State,
@@ -241,7 +242,7 @@ impl World {
         if self.settling {
             assert!(run.limit == from.request || run.limit == to.request, "{id} has {:?}", run.limit);
         }
-        let result = if refused { Err("luck".to_string()) } else { Ok(()) };
+        let result = if refused { Err(Refusal::failed("luck")) } else { Ok(()) };
         if !refused {
             run.limit = to.request;
         }
@@ -275,7 +276,7 @@ impl World {
     /// Performs the oldest pending write, which fails with a probability of `failing` percent.
     fn store_answers(&mut self, failing: u64) {
         let Some((ticket, changes)) = self.stores.pop_front() else { return };
-        let result = if self.dice.chance(failing) { Err("disk full".to_string()) } else { Ok(()) };
+        let result = if self.dice.chance(failing) { Err(Refusal::failed("disk full")) } else { Ok(()) };
         if result.is_ok() {
             self.write(changes);
         }

@@ -13,6 +13,7 @@ use agent_core::{
 };
 use api::PROTOCOL;
 use model::{
+    error::Refusal,
     ids::{Activation, JobKey, NodeId, TaskKey},
     job::Kind,
     node::NodeInfo,
@@ -165,7 +166,7 @@ impl Node {
                 Action::Update(amend) => {
                     let UpdateRun { run: id, version, to, .. } = *amend;
                     // Some containers cannot be updated. The task's index decides which.
-                    let result = if id.key.index > 0 { Err("luck".to_string()) } else { Ok(()) };
+                    let result = if id.key.index > 0 { Err(Refusal::failed("luck")) } else { Ok(()) };
                     if let Some(run) = self.runs.get_mut(&id).filter(|_| result.is_ok()) {
                         run.limit = to.request;
                     }

@@ -6,7 +6,7 @@ use redb::Database;
 
 use super::*;
 
-type Answers = mpsc::Receiver<(Ticket, Result<(), String>)>;
+type Answers = mpsc::Receiver<(Ticket, Result<(), Arc<StoreError>>)>;
 
 fn start(path: &Path) -> (Store, StoredState, Answers) {
     let (sender, results) = mpsc::channel();
@@ -32,14 +32,14 @@ async fn what_was_stored_is_there_at_the_next_start() {
     assert_eq!((state.epoch, state.promise, state.records.len()), (1, Activation::default(), 0));
     let promise = Activation { cell: 1, index: 7 };
     store.write(3, vec![StoreChange::Promise(promise)]);
-    assert_eq!(results.recv().unwrap(), (3, Ok(())));
-    assert_eq!(store.owner_id_range("ann".into()).await, Ok(0));
-    assert_eq!(store.owner_id_range("bob".into()).await, Ok(1));
-    assert_eq!(store.owner_id_range("ann".into()).await, Ok(0));
+    assert!(matches!(results.recv().unwrap(), (3, Ok(()))));
+    assert_eq!(store.owner_id_range("ann".into()).await.unwrap(), 0);
+    assert_eq!(store.owner_id_range("bob".into()).await.unwrap(), 1);
+    assert_eq!(store.owner_id_range("ann".into()).await.unwrap(), 0);
 
     let (store, state, results) = reopen(&path, store, results);
     assert_eq!((state.epoch, state.promise), (2, promise));
-    assert_eq!(store.owner_id_range("bob".into()).await, Ok(1));
+    assert_eq!(store.owner_id_range("bob".into()).await.unwrap(), 1);
     reopen(&path, store, results);
 }
 
@@ -86,7 +86,7 @@ fn a_full_disk_refuses_and_the_store_goes_on_when_there_is_room() {
     let (store, _, results) = start(&disk.join("agent.redb"));
     let kept = Activation { cell: 1, index: 7 };
     store.write(1, vec![StoreChange::Promise(kept)]);
-    assert_eq!(results.recv().unwrap(), (1, Ok(())));
+    assert!(matches!(results.recv().unwrap(), (1, Ok(()))));
 
     let hog = disk.join("hog");
     let full = fs::write(&hog, vec![1; 4 << 20]).unwrap_err();
@@ -101,11 +101,11 @@ fn a_full_disk_refuses_and_the_store_goes_on_when_there_is_room() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let refused =
         (0..100_000).find_map(|n| runtime.block_on(store.owner_id_range(format!("owner-{n:01000}"))).err());
-    assert!(refused.as_ref().is_some_and(|why| why.contains("the disk is full")), "{refused:?}");
+    assert!(matches!(refused.as_deref(), Some(StoreError::Full { .. })), "{refused:?}");
 
     fs::remove_file(&hog).unwrap();
     let (_, result) = change(8);
-    assert_eq!(result, Ok(()));
+    result.unwrap();
     let (store, state, _told) = reopen(&disk.join("agent.redb"), store, results);
     assert_eq!(state.promise, Activation { cell: 1, index: 8 });
     drop(store);

@@ -1,6 +1,10 @@
 //! The thread that writes the store.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::mpsc};
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, mpsc},
+};
 
 use agent_core::event::{StoreChange, Ticket};
 use estimate::SavedState;
@@ -13,7 +17,8 @@ use super::{
     owners::{self, KnownOwners, MAX_OWNERS},
 };
 
-type Reply<T> = oneshot::Sender<Result<T, String>>;
+/// The error is shared, because it concerns all jobs of a transaction.
+pub(super) type Reply<T> = oneshot::Sender<Result<T, Arc<StoreError>>>;
 
 pub(super) enum Job {
     Changes(Ticket, Vec<StoreChange>),
@@ -44,12 +49,12 @@ impl Writer {
             let jobs: Vec<Job> = [first].into_iter().chain(inbox.try_iter()).collect();
             let result =
                 self.write(&jobs).map_err(|source| StoreError::Write { path: self.path.clone(), source });
-            let result = result.map_err(|error| error.or_full().to_string());
+            let result = result.map_err(|error| Arc::new(error.or_full()));
             jobs.into_iter().for_each(|job| self.reply(job, &result));
         }
     }
 
-    fn reply(&self, job: Job, result: &Result<BTreeMap<String, u32>, String>) {
+    fn reply(&self, job: Job, result: &Result<BTreeMap<String, u32>, Arc<StoreError>>) {
         let done = || result.as_ref().map(|_| ()).map_err(Clone::clone);
         match job {
             Job::Changes(ticket, _) => (self.stored)(ticket, done()),
@@ -59,9 +64,7 @@ impl Writer {
             }
             Job::Owner(owner, reply) => {
                 let number = |numbers: &BTreeMap<String, u32>| {
-                    numbers.get(&owner).copied().ok_or_else(|| {
-                        format!("no user ids are left for {owner}: {MAX_OWNERS} owners have tasks here")
-                    })
+                    numbers.get(&owner).copied().ok_or_else(|| StoreError::NoUserIds { owner }.into())
                 };
                 // Sending fails only if the caller has stopped waiting.
                 let _ = reply.send(result.as_ref().map_err(Clone::clone).and_then(number));

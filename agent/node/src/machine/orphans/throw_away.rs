@@ -33,8 +33,7 @@ pub fn clean_up(temp: &Path) -> Vec<String> {
             notes.push(format!(
                 "a killed `covey dev` has left containers and {dir}: `covey node prune` removes both"
             ));
-        } else if let Err(error) = remove_rules(&data).and_then(|()| delete(&data).map_err(|e| e.to_string()))
-        {
+        } else if let Err(error) = remove_rules(&data).and_then(|()| delete(&data)) {
             notes.push(format!(
                 "cannot delete {}, which a killed `covey dev` has left: {error}",
                 data.display()
@@ -45,7 +44,7 @@ pub fn clean_up(temp: &Path) -> Vec<String> {
 }
 
 /// Removes the packet rules of the node, which exist while it has jobs with ports.
-fn remove_rules(data: &Path) -> Result<(), String> {
+fn remove_rules(data: &Path) -> io::Result<()> {
     match read_json::<Identity>(&data.join(agent_member::dir::IDENTITY), "an identity") {
         Ok(Some(identity)) => remove_network(identity.node),
         Ok(None) | Err(_) => Ok(()),

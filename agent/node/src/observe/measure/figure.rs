@@ -1,7 +1,5 @@
 //! Usage values reported by the kernel, and the checks that reject impossible ones.
 
-use std::fmt;
-
 use model::task::ResourcePressure;
 use nix::unistd::{SysconfVar, sysconf};
 use oci::cgroup::stats::Counters;
@@ -9,6 +7,8 @@ use oci::cgroup::stats::Counters;
 /// The clock and the counter are not read at the same instant, so the CPU usage can seem higher than the
 /// machine allows. It is rejected if it exceeds this multiple.
 const MAX_CPU_FACTOR: u64 = 2;
+/// The end of the text of each [`Trouble`].
+const CONSEQUENCE: &str = "such tasks are assumed to use their full limits. Check the cgroups below covey-*";
 
 /// The machine's total CPU and memory, which bound all plausible usage values.
 #[derive(Debug, Clone, Copy)]
@@ -18,26 +18,18 @@ pub(super) struct Machine {
 }
 
 /// A usage value that is missing or impossible. Each kind is reported once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(super) enum Trouble {
+    #[error("a task's cgroup does not report its CPU usage: {CONSEQUENCE}")]
     NoCpu,
+    #[error(
+        "a task's cgroup reports more CPU than this machine has, or a decreasing CPU counter: {CONSEQUENCE}"
+    )]
     OddCpu,
+    #[error("a task's cgroup does not report its memory usage: {CONSEQUENCE}")]
     NoMemory,
+    #[error("a task's cgroup reports more memory than this machine has: {CONSEQUENCE}")]
     OddMemory,
-}
-
-impl fmt::Display for Trouble {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = match self {
-            Trouble::NoCpu => "a task's cgroup does not report its CPU usage",
-            Trouble::OddCpu => {
-                "a task's cgroup reports more CPU than this machine has, or a decreasing CPU counter"
-            }
-            Trouble::NoMemory => "a task's cgroup does not report its memory usage",
-            Trouble::OddMemory => "a task's cgroup reports more memory than this machine has",
-        };
-        write!(f, "{what}: such tasks are assumed to use their full limits. Check the cgroups below covey-*")
-    }
 }
 
 /// The CPU time that a task had used at some moment.

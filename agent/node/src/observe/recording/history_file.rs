@@ -1,8 +1,12 @@
 //! Stores the usage history of the node's jobs: every few minutes, and when the agent ends.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use agent_member::{dir::store::Store, handles::node_handle::NodeHandle, journal::Journal};
+use agent_member::{
+    dir::store::{Store, StoreError},
+    handles::node_handle::NodeHandle,
+    journal::Journal,
+};
 use tokio::time::sleep;
 
 /// The interval between writes. Newer samples are lost if the agent is killed.
@@ -18,7 +22,7 @@ pub async fn run(node: NodeHandle, store: Store, journal: Journal) {
 }
 
 /// Stores the usage history once. Returns `None` if the node's loop has ended.
-pub async fn write(node: &NodeHandle, store: &Store) -> Option<Result<(), String>> {
+pub async fn write(node: &NodeHandle, store: &Store) -> Option<Result<(), Arc<StoreError>>> {
     let (jobs, exit_counts) = node.read(|core| core.history().to_records()).await?;
     Some(store.save_history(jobs, exit_counts).await)
 }

@@ -1,6 +1,7 @@
 //! Keeps the files of a running container up to date, and tells its program of each change at least once.
 
 use std::{
+    io,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -12,6 +13,7 @@ use agent_core::{
 use agent_member::journal::Journal;
 use host::{own_thread::in_own_thread, sync::locked};
 use model::{
+    error::Refusal,
     ids::Uid,
     job::files::{Files, OnChange},
 };
@@ -20,6 +22,7 @@ use oci::{
     bundle::{Bundle, Process},
     supervisor,
 };
+use sys::os::Context as _;
 use tokio::{
     sync::{Mutex, Notify},
     task::AbortHandle,
@@ -44,7 +47,7 @@ struct ProxyReloads(Journal);
 
 impl ProxyReloads {
     /// `pause` is the present retry delay, which shows how long the failure has lasted.
-    fn report(&self, state: &State, failure: Option<&str>, pause: Duration) {
+    fn report(&self, state: &State, failure: Option<&Refusal>, pause: Duration) {
         match failure {
             None => self.0.withdraw(OUTDATED_PROXY),
             Some(_) if !state.pending.is_empty() && pause > RETRY_INTERVALS[0] => {
@@ -123,8 +126,9 @@ impl Containers {
 
     /// Gives a running container the files of another version of its job. On error, the old files are
     /// restored.
-    pub(crate) async fn change_files(&self, run: RunId, files: Files) -> Result<(), String> {
-        let followed = locked(&self.files.followed).get(&run).cloned().ok_or("its files no longer exist")?;
+    pub(crate) async fn change_files(&self, run: RunId, files: Files) -> Result<(), Refusal> {
+        let followed = locked(&self.files.followed).get(&run).cloned();
+        let followed = followed.ok_or_else(|| Refusal::failed("its files no longer exist"))?;
         let mut written = followed.state.lock().await;
         let old = written.state.replace_files(files);
         written.used = None;
@@ -169,7 +173,7 @@ impl Followed {
                 failure.clone_from(&now);
             }
             if let Some(reloads) = &reloads {
-                reloads.report(&written.state, now.as_deref(), pause);
+                reloads.report(&written.state, now.as_ref(), pause);
             }
             drop(written);
             if now.is_none() {
@@ -191,7 +195,7 @@ impl Followed {
         containers: &Containers,
         Written { state, used }: &mut Written,
         age: Age,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let inputs = containers.files.inputs(self.run, &state.job.owner, &state.files, age).await?;
         if used.as_ref() != Some(&inputs) {
             *used = None;
@@ -218,15 +222,15 @@ impl Followed {
     }
 
     /// Calls `write` unless the run has ended. The files are in memory, so this does not block for long.
-    fn unless_ended<T>(&self, write: impl FnOnce() -> std::io::Result<T>) -> Result<T, String> {
+    fn unless_ended<T>(&self, write: impl FnOnce() -> io::Result<T>) -> Result<T, Refusal> {
         match self.ended.lock() {
-            Ok(ended) if !*ended => write().map_err(|error| format!("cannot change its files: {error}")),
-            _ => Err("it has ended".into()),
+            Ok(ended) if !*ended => write().context("cannot change its files").map_err(Refusal::failed),
+            _ => Err(Refusal::failed("it has ended")),
         }
     }
 
     /// Notifies the program of changed files. Returns a description of what was done, if anything.
-    async fn tell(&self, containers: &Containers, due: &OnChange) -> Result<Option<String>, String> {
+    async fn tell(&self, containers: &Containers, due: &OnChange) -> Result<Option<String>, Refusal> {
         // A main process that has not started will read the new files.
         let has_init_processes = self.bundle.config().is_ok_and(|config| config.init_processes);
         if !self.init.exists() || has_init_processes && supervisor::main_started_after(&self.init).is_none() {
@@ -235,7 +239,8 @@ impl Followed {
         match due {
             OnChange::Nothing | OnChange::Restart => Ok(None),
             OnChange::Signal(name) => {
-                let number = signal_number(name).ok_or_else(|| format!("there is no signal {name}"))?;
+                let number = signal_number(name)
+                    .ok_or_else(|| Refusal::failed(format!("there is no signal {name}")))?;
                 signal_when_ready(self.run, self.init, number).await;
                 Ok(Some(format!("sent {name} for the changed files")))
             }
@@ -245,9 +250,9 @@ impl Followed {
                 let command = words.clone();
                 let ran = in_own_thread(move || execute(&exe, &bundle, &command)).await;
                 let shown = words.join(" ");
-                match ran.unwrap_or_else(|error| Err(format!("was not run: {error}"))) {
+                match ran.unwrap_or_else(|error| Err(io::Error::other(format!("was not run: {error}")))) {
                     Ok(()) => Ok(Some(format!("ran `{shown}` for the changed files"))),
-                    Err(why) => Err(format!("its files have changed, but `{shown}` {why}")),
+                    Err(why) => Err(Refusal::failed(format!("its files have changed, but `{shown}` {why}"))),
                 }
             }
         }
@@ -260,14 +265,14 @@ impl Followed {
 
 /// Runs a command in the container. Its output is discarded, because it may quote a secret. The error text is
 /// meant to follow the command's name in a sentence.
-fn execute(exe: &std::path::Path, bundle: &Bundle, words: &[String]) -> Result<(), String> {
-    let not_run = |why: &dyn std::fmt::Display| format!("was not run: {why}");
+fn execute(exe: &std::path::Path, bundle: &Bundle, words: &[String]) -> io::Result<()> {
+    let not_run = |why: &dyn std::fmt::Display| io::Error::other(format!("was not run: {why}"));
     let env = crate::health::probe::environment(bundle).map_err(|why| not_run(&why))?;
     let args = expanded(words, &env).map_err(|failure| not_run(&failure.why))?;
     let ran = exec::run(exe, bundle, &Exec { args, ..Exec::default() }, COMMAND_TIMEOUT, 0);
     match ran.map_err(|error| not_run(&error))?.status {
         Some(status) if status.is_success() => Ok(()),
-        Some(status) => Err(format!("{status} (`covey exec` shows its output)")),
-        None => Err(format!("did not end within {} s", COMMAND_TIMEOUT.as_secs())),
+        Some(status) => Err(io::Error::other(format!("{status} (`covey exec` shows its output)"))),
+        None => Err(io::Error::other(format!("did not end within {} s", COMMAND_TIMEOUT.as_secs()))),
     }
 }

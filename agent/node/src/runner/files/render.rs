@@ -7,6 +7,7 @@ use agent_core::network::domains::proxy;
 use agent_member::secrets::{Value, as_variable, one_line};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use model::{
+    error::Refusal,
     ids::JobKey,
     job::files::{Content, File, Files, Piece, SecretVariable},
 };
@@ -37,14 +38,15 @@ pub(super) fn render(
     all: &Files,
     inputs: &Inputs,
     variables: &BTreeMap<String, String>,
-) -> Result<Rendered, String> {
-    let secret =
-        |name: &String| inputs.secrets.get(name).ok_or_else(|| format!("the secret {name} is missing"));
+) -> Result<Rendered, Refusal> {
+    let missing = |name: &String| Refusal::failed(format!("the secret {name} is missing"));
+    let secret = |name: &String| inputs.secrets.get(name).ok_or_else(|| missing(name));
     let limit =
         if *job == proxy::key() { MAX_TASK_BYTES + proxy::MAX_CONFIGURATION_BYTES } else { MAX_TASK_BYTES };
     let mut left = limit;
-    let mut add = |to: &mut Vec<u8>, bytes: &[u8]| -> Result<(), String> {
-        let too_large = || format!("its files and secrets have more than {} MiB", limit >> 20);
+    let mut add = |to: &mut Vec<u8>, bytes: &[u8]| -> Result<(), Refusal> {
+        let too_large =
+            || Refusal::invalid(format!("its files and secrets have more than {} MiB", limit >> 20));
         left = left.checked_sub(bytes.len()).ok_or_else(too_large)?;
         to.extend(bytes);
         Ok(())
@@ -64,13 +66,15 @@ pub(super) fn render(
             }
             Content::Text(text) => add(&mut bytes, text.as_bytes())?,
             Content::Base64(text) => {
-                add(&mut bytes, &STANDARD.decode(&**text).map_err(|_| format!("{path} is not base64"))?)?;
+                let not_base64 = |_| Refusal::invalid(format!("{path} is not base64"));
+                add(&mut bytes, &STANDARD.decode(&**text).map_err(not_base64)?)?;
             }
             Content::Secret(name) => add(&mut bytes, secret(name)?)?,
             Content::Template(pieces) => {
                 for piece in pieces.iter() {
-                    let lacks =
-                        |what: &str, name| format!("{path} needs the {what} {name}, which is not set");
+                    let lacks = |what: &str, name| {
+                        Refusal::failed(format!("{path} needs the {what} {name}, which is not set"))
+                    };
                     let part = match piece {
                         Piece::Text(text) => text.as_bytes(),
                         Piece::Secret(name) => one_line(secret(name)?),
@@ -89,7 +93,9 @@ pub(super) fn render(
     }
     for SecretVariable { variable, secret: name, .. } in &all.variables {
         let pair = as_variable(variable, secret(name)?).map_err(|why| {
-            format!("the secret {name} cannot be the variable {variable}: {why}; make it a file")
+            Refusal::invalid(format!(
+                "the secret {name} cannot be the variable {variable}: {why}; make it a file"
+            ))
         })?;
         add(&mut rendered.variables, &pair)?;
         rendered.variables.push(0);
@@ -105,7 +111,7 @@ mod tests {
 
     use super::*;
 
-    fn rendered(mut task: serde_json::Value, secret: &[u8]) -> Result<Rendered, String> {
+    fn rendered(mut task: serde_json::Value, secret: &[u8]) -> Result<Rendered, Refusal> {
         (task["image"], task["ports"]) = (json!("a"), json!(["http"]));
         let job = Job::from_submission(&json!({"name": "a", "task": task})).unwrap();
         let inputs = Inputs {
@@ -136,7 +142,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_given_is_named_without_the_value() {
-        let why = |task, secret: &[u8]| rendered(task, secret).err().unwrap();
+        let why = |task, secret: &[u8]| rendered(task, secret).err().unwrap().message;
         assert_eq!(why(template("${label.rack}"), b""), "/a needs the node's label rack, which is not set");
         assert!(why(template(&"${secret.pw}".repeat(5)), &vec![b'x'; 1 << 20]).ends_with("more than 4 MiB"));
         for value in [&b"hunter2\0"[..], b"hunter2\xff", "hunter2".repeat(20_000).as_bytes()] {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, future::pending, time::Duration};
 
 use agent_images::{FetchPhase, own_manifest};
 use agent_member::retry::Retry;
-use model::image::Pinned;
+use model::{error::Refusal, image::Pinned};
 use oci_image::content::Lease;
 use tokio::time::sleep;
 
@@ -98,7 +98,7 @@ impl Mirrors {
         name: &str,
         pinned: Pinned<'_>,
         lease: &mut Lease,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let images = self.images.charged_to(wanted.tenant.as_deref());
         // The image of a volume need not be for this architecture.
         let Some(digest) = own_manifest(name, pinned).ok().or_else(|| pinned.0.parse().ok()) else {
@@ -118,10 +118,12 @@ impl Mirrors {
             }
             match current {
                 FetchPhase::Done(_) => break,
-                FetchPhase::Failed(error) => return Err(images.public_text(&error.to_string())),
-                _ => phase.changed().await.map_err(|_| "the fetch was interrupted")?,
+                FetchPhase::Failed(error) => {
+                    return Err(Refusal::failed(images.public_text(&error.to_string())));
+                }
+                _ => phase.changed().await.map_err(|_| Refusal::failed("the fetch was interrupted"))?,
             }
         }
-        charged.unpack(digest).await.map_err(|refusal| images.public_text(&refusal.message))
+        charged.unpack(digest).await.map_err(|refusal| Refusal::failed(images.public_text(&refusal.message)))
     }
 }

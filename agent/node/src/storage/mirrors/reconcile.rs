@@ -94,14 +94,14 @@ impl Mirrors {
     }
 
     async fn take(&self, copy: CopyGuard, slot: &Arc<Slot>, step: Step) -> io::Result<()> {
-        let waiting = |why: String| io::Error::new(ErrorKind::WouldBlock, why);
+        let waiting = |why: io::Error| io::Error::new(ErrorKind::WouldBlock, why);
         if step.needs_current_ledger() {
             self.await_current_ledger().await.map_err(waiting)?;
             if step.needs_witness() {
                 self.consult_secondary(slot).await;
             }
             if self.examine(slot).await?.next_step() != Some(step) {
-                return Err(waiting("the state of the mirror has just changed".to_owned()));
+                return Err(waiting(io::Error::other("the state of the mirror has just changed")));
             }
         }
         match step {

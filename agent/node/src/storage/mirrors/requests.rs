@@ -1,6 +1,6 @@
 //! Both ends of the requests between agents about mirrors.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
 use agent_core::mirrors::{Admission, admit};
 use ledger::{Command, MirrorChange, MirrorStep};
@@ -29,9 +29,9 @@ const NO_PLACER: &str = "the node cannot reach the placer";
 
 impl Mirrors {
     /// Makes one attempt to commit a step. After an error, the step may still take effect.
-    pub(crate) async fn propose(&self, step: MirrorStep) -> Result<MirrorResponse, String> {
+    pub(crate) async fn propose(&self, step: MirrorStep) -> io::Result<MirrorResponse> {
         let id = step.id;
-        let placer = self.cell.placer().ok_or(NO_PLACER)?;
+        let placer = self.cell.placer().ok_or_else(|| io::Error::other(NO_PLACER))?;
         // The placer may be the very node whose silence the step is about.
         let replaced = async {
             while self.cell.placer().is_none_or(|current| current == placer) {
@@ -40,7 +40,7 @@ impl Mirrors {
         };
         let response = tokio::select! {
             response = self.send_change(placer, step) => response?,
-            () = replaced => return Err("the placer has changed".to_owned()),
+            () = replaced => return Err(io::Error::other("the placer has changed")),
         };
         if let MirrorResponse::Changed(Some(mirror)) = &response
             && let Some(slot) = self.find(id)
@@ -52,7 +52,7 @@ impl Mirrors {
     }
 
     /// Sends a step to `placer`, or to the node that it names instead of itself (PROTOCOL newest-placer).
-    async fn send_change(&self, mut placer: NodeId, step: MirrorStep) -> Result<MirrorResponse, String> {
+    async fn send_change(&self, mut placer: NodeId, step: MirrorStep) -> io::Result<MirrorResponse> {
         let within = CHANGE_TIMEOUT + self.cell.commit_allowance();
         for _ in 0..=MAX_REDIRECTS {
             match self.ask(placer, MirrorRequest::Change(step.clone()), within).await? {
@@ -60,7 +60,7 @@ impl Mirrors {
                 response => return Ok(response),
             }
         }
-        Err(NO_PLACER.to_owned())
+        Err(io::Error::other(NO_PLACER))
     }
 
     /// Proposes a change of the pair. Succeeds once the pair is past `revision`, for whatever reason.
@@ -69,24 +69,24 @@ impl Mirrors {
         slot: &Slot,
         revision: u64,
         change: PairChange,
-    ) -> Result<(), String> {
+    ) -> io::Result<()> {
         let key = self.record(slot).map(|record| record.key).or_else(|| slot.key());
-        let key = key.ok_or("the name of the volumes is not known yet")?;
+        let key = key.ok_or_else(|| io::Error::other("the name of the volumes is not known yet"))?;
         let change = MirrorChange::Pair { revision, change };
         match self.propose(MirrorStep { key, id: slot.id, change }).await? {
             MirrorResponse::Changed(Some(mirror)) if mirror.pair.revision > revision => Ok(()),
             _ => {
                 sleep(IGNORED_PAUSE).await;
-                Err("the ledger has ignored the request".to_owned())
+                Err(io::Error::other("the ledger has ignored the request"))
             }
         }
     }
 
     /// Waits briefly until the local ledger has all that the placer's has now. After a restart, the local ledger can
     /// be older than what the last agent has acted on.
-    pub(super) async fn await_current_ledger(&self) -> Result<(), String> {
+    pub(super) async fn await_current_ledger(&self) -> io::Result<()> {
         let cell = &self.cell;
-        let placer = cell.placer().ok_or(NO_PLACER)?;
+        let placer = cell.placer().ok_or_else(|| io::Error::other(NO_PLACER))?;
         // A new leader acts as the placer only after it has applied all earlier entries.
         let acting = *cell.acting().borrow();
         let is_active =
@@ -96,13 +96,13 @@ impl Mirrors {
         } else {
             match cell.peers.ask_within(placer, &ask::Ping, QUERY_TIMEOUT).await {
                 Ok(Pong { applied: Some(applied), .. }) => applied,
-                _ => return Err(NO_PLACER.to_owned()),
+                _ => return Err(io::Error::other(NO_PLACER)),
             }
         };
         let is_current = || is_active() && cell.state().applied >= applied;
         match timeout(QUERY_TIMEOUT + cell.commit_allowance(), cell.wait_until(is_current)).await {
             Ok(()) if is_current() => Ok(()),
-            _ => Err("the node's ledger is catching up".to_owned()),
+            _ => Err(io::Error::other("the node's ledger is catching up")),
         }
     }
 
@@ -132,14 +132,14 @@ impl Mirrors {
         node: NodeId,
         request: MirrorRequest,
         within: Duration,
-    ) -> Result<MirrorResponse, String> {
+    ) -> io::Result<MirrorResponse> {
         if node == self.cell.me() {
-            let response =
-                timeout(within, self.answer(node, request)).await.map_err(|_| "the ledger has no quorum")?;
-            return response.map_err(|refusal| refusal.message);
+            let response = timeout(within, self.answer(node, request)).await;
+            return response
+                .map_err(|_| io::Error::other("the ledger has no quorum"))?
+                .map_err(io::Error::other);
         }
-        let response = self.cell.peers.ask_within(node, &ask::Mirror(request), within).await;
-        response.map_err(|error| error.to_string())
+        self.cell.peers.ask_within(node, &ask::Mirror(request), within).await.map_err(io::Error::other)
     }
 
     /// Handles a request from the node `from`, which may be this node.
@@ -176,8 +176,7 @@ impl Mirrors {
                     if refusal.code != ErrorCode::Conflict {
                         return Err(refusal);
                     }
-                    let hint = refusal.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
-                    return Ok(MirrorResponse::Rejected(format!("{}{hint}", refusal.message)));
+                    return Ok(MirrorResponse::Rejected(refusal.with_inline_hint().message));
                 }
             }
             Admission::Outdated => {}

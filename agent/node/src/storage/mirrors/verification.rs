@@ -56,9 +56,7 @@ impl Mirrors {
             Some(Verification::Done { differing_blocks }) => {
                 let differing_bytes = differing_blocks.saturating_mul(BLOCK_BYTES);
                 let change = MirrorChange::Verified { revision, differing_bytes };
-                self.propose(MirrorStep { key: record.key, id: slot.id, change })
-                    .await
-                    .map_err(io::Error::other)?;
+                self.propose(MirrorStep { key: record.key, id: slot.id, change }).await?;
                 // The local ledger would otherwise still ask for a comparison.
                 self.cell.catch_up().await;
             }

@@ -21,7 +21,10 @@ use std::{
 use agent_core::{event::RunId, record::CopyId};
 use agent_member::handles::node_handle::NodeHandle;
 use host::{private_files, sweeps::Sweeps};
-use model::job::container::{Source, Volume};
+use model::{
+    error::Refusal,
+    job::container::{Source, Volume},
+};
 use oci::container;
 use sys::os::{if_found, tolerate};
 use tokio::{
@@ -151,12 +154,11 @@ fn delete(entries: Vec<PathBuf>) {
 }
 
 /// Refuses an image that declares too many volumes.
-pub(crate) fn check_declared(entries: &[String]) -> Result<(), String> {
+pub(crate) fn check_declared(entries: &[String]) -> Result<(), Refusal> {
     if entries.len() > MAX_DECLARED {
-        return Err(format!(
-            "its image declares {} volumes, but at most {MAX_DECLARED} are allowed",
-            entries.len()
-        ));
+        let count = entries.len();
+        let message = format!("its image declares {count} volumes, but at most {MAX_DECLARED} are allowed");
+        return Err(Refusal::invalid(message));
     }
     Ok(())
 }
@@ -222,7 +224,7 @@ mod tests {
     fn an_image_with_too_many_volumes_is_refused() {
         let entries: Vec<String> = (0..=MAX_DECLARED).map(|number| format!("/{number}")).collect();
         assert!(check_declared(&entries[1..]).is_ok());
-        assert!(check_declared(&entries).unwrap_err().contains("101 volumes"));
+        assert!(check_declared(&entries).unwrap_err().message.contains("101 volumes"));
     }
 
     #[test]

@@ -202,9 +202,9 @@ impl Volumes {
         me: NodeId,
         key: &VolumeKey,
         container: &Container,
-    ) -> Result<(), String> {
+    ) -> io::Result<()> {
         if let Some(to) = ledger.volumes.new_name(key, me) {
-            return Err(format!("the volumes on this node are being renamed to {to}"));
+            return Err(io::Error::other(format!("the volumes on this node are being renamed to {to}")));
         }
         let Some(record) = ledger.volumes.get(key).filter(|record| record.copy.node == me) else {
             return Ok(());
@@ -213,12 +213,9 @@ impl Volumes {
         let mut paths = expected
             .filter(|name| !container.is_cache(name))
             .map(|name| self.path(&key.job, key.index, name));
-        match paths.find(|path| !path.exists()) {
-            Some(path) => {
-                Err(format!("its volume {} is missing; `covey why` shows what you can do", path.display()))
-            }
-            None => Ok(()),
-        }
+        let Some(path) = paths.find(|path| !path.exists()) else { return Ok(()) };
+        let message = format!("its volume {} is missing; `covey why` shows what you can do", path.display());
+        Err(io::Error::new(io::ErrorKind::NotFound, message))
     }
 }
 

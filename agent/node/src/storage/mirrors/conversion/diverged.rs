@@ -17,7 +17,7 @@ impl Conversion {
             Ok(MirrorChange::SetAside { node, bytes: dir.bytes()?, epoch: dir.stored()?.epoch })
         });
         let step = MirrorStep { key: self.key.clone(), id, change: change.await? };
-        self.mirrors.propose(step).await.map_err(io::Error::other)?;
+        self.mirrors.propose(step).await?;
         self.wait_for_ledger(|ledger| {
             ledger.volumes.mirror(id).is_some() || ledger.volumes.is_discarded(node, id)
         })

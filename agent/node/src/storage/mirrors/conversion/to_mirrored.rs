@@ -67,10 +67,10 @@ impl Conversion {
             let as_of = cell.state().applied;
             let change = MirrorChange::Create { node: cell.me(), bytes, as_of };
             let step = MirrorStep { key: self.key.clone(), id: self.copy.id(), change };
-            let response = self.mirrors.propose(step).await.map_err(io::Error::other)?;
+            let response = self.mirrors.propose(step).await?;
             let MirrorResponse::Rejected(why) = response else { return Ok(None) };
             // The request may merely have crossed an update of the record.
-            self.mirrors.await_current_ledger().await.map_err(io::Error::other)?;
+            self.mirrors.await_current_ledger().await?;
             if cell.state().volumes.get(&self.key).is_none_or(|record| record.revision <= as_of) {
                 return Ok(Some(why));
             }

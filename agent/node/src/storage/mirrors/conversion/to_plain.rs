@@ -163,7 +163,7 @@ impl Conversion {
     async fn propose_removal(&self, staged_in: Epoch) -> io::Result<Removal> {
         let id = self.copy.id();
         for _ in 0..MAX_ROUNDS {
-            self.mirrors.await_current_ledger().await.map_err(io::Error::other)?;
+            self.mirrors.await_current_ledger().await?;
             let ledger = self.mirrors.cell.state();
             let Some((key, mirror)) = ledger.volumes.mirror(id) else { return Ok(Removal::Done) };
             if mirror.pair.epoch > staged_in {
@@ -174,10 +174,7 @@ impl Conversion {
             }
             // No primary starts in this stage, so the files are still current at a later revision.
             let change = MirrorChange::Remove { revision: mirror.pair.revision };
-            self.mirrors
-                .propose(MirrorStep { key: key.clone(), id, change })
-                .await
-                .map_err(io::Error::other)?;
+            self.mirrors.propose(MirrorStep { key: key.clone(), id, change }).await?;
         }
         Err(io::Error::other("the ledger has not removed the mirror yet"))
     }
