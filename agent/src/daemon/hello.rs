@@ -38,6 +38,7 @@ fn write_program(directory: &Path) -> io::Result<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use std::{
         io::{BufRead as _, BufReader, Read as _, Write as _},
         net::TcpStream,

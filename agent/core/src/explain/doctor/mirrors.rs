@@ -73,7 +73,7 @@ pub(crate) fn state(mirror: &TaskMirror) -> Option<Problem> {
 
 /// Reports mirrored volumes that will soon be full.
 pub(crate) fn almost_full(mirror: &TaskMirror) -> Option<Problem> {
-    let TaskMirror { owner, job, index, status } = mirror;
+    let status = &mirror.status;
     let used = status.used_percent.filter(|_| status.is_almost_full())?;
     let state = format!("use {used} % of {}", format_bytes(status.size_bytes));
     let problem = Problem {
