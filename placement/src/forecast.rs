@@ -72,9 +72,7 @@ impl Forecast {
     pub fn apply(&mut self, command: Command) -> Result<(), Refusal> {
         self.ledger
             .try_parsed(self.view.wall_ms, command.clone(), &|json| find_job(&self.documents, json))?;
-        if let Command::Drain { node, .. } | Command::DrainWithin { node, .. } | Command::Label { node, .. } =
-            &command
-        {
+        if let Command::Drain { node, .. } | Command::Label { node, .. } = &command {
             if let (Some(node), Some(member)) = (self.view.nodes.get_mut(node), self.ledger.roster.get(node))
             {
                 node.draining = member.draining;

@@ -236,9 +236,7 @@ fn apply_scenario(cell: &mut Forecast, scenario: &Scenario) -> Result<(), Refusa
             }
             Ok(())
         }
-        Scenario::Drain(nodes) => nodes
-            .iter()
-            .try_for_each(|node| cell.apply(Command::Drain { node: *node, on: true, leaves: false })),
+        Scenario::Drain(nodes) => nodes.iter().try_for_each(|node| cell.apply(Command::drain(*node, true))),
         Scenario::Commands(commands) => commands.iter().try_for_each(|command| cell.apply(command.clone())),
         Scenario::AddNodes { count, .. } if !(1..=MAX_NEW_NODES).contains(count) => {
             let message = format_args!("the number of new nodes must be from 1 to {MAX_NEW_NODES}");

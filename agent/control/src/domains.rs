@@ -168,8 +168,7 @@ impl Keeper {
                 });
                 let job = job.clone();
                 let images = [(image.to_owned(), pinned)].into();
-                self.propose(Command::Submit { job, document, images, expect, again: false, force: false })
-                    .await?;
+                self.propose(Command::submit(job, document, images, expect)).await?;
                 ("submitted", text)
             }
             Some(Change::Remove) => {

@@ -26,12 +26,10 @@ pub(crate) fn first() -> Vec<Entry> {
 /// A job whose document is a little larger than `size` bytes.
 pub(crate) fn submit(name: &str, size: usize) -> Entry {
     let task = json!({"image": "hello:1", "env": {"FILL": "x".repeat(size)}});
-    entry(Command::Submit {
-        job: JobKey { owner: "root".into(), name: name.into() },
-        document: json!({"name": name, "task": task}),
-        images: BTreeMap::from([("hello:1".into(), format!("sha256:{}", "0".repeat(64)))]),
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    })
+    entry(Command::submit(
+        JobKey { owner: "root".into(), name: name.into() },
+        json!({"name": name, "task": task}),
+        BTreeMap::from([("hello:1".into(), format!("sha256:{}", "0".repeat(64)))]),
+        Expect::Any,
+    ))
 }

@@ -19,7 +19,7 @@ use agent_images::Images;
 use api::{
     calls,
     documents::{
-        change::{StartedAll, Submitted, SubmittedAll},
+        change::{StartedAll, SubmittedAll},
         diff::Diff,
         job::JobDetails,
     },
@@ -167,33 +167,6 @@ impl StreamHandler<JobDetails> for calls::Watch {
     }
 }
 
-impl ChangeHandler for calls::Run {
-    type State = Images;
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        submit::run(cx, self).await
-    }
-
-    async fn receive(
-        mut self,
-        mut cx: Context<'_>,
-        images: &Images,
-        _: &mut Out,
-    ) -> Result<Encoded<Self::Response>, Stopped> {
-        let jobs = NewJobs {
-            documents: vec![&mut self.document],
-            owner: self.owner.as_ref(),
-            keep_images: self.keep_images,
-        };
-        let notes = jobs.prepare(&mut cx, images).await?;
-        let response = change::submit(cx, self).await?;
-        if notes.is_empty() {
-            return Ok(response);
-        }
-        Ok(response.map(|submitted| Submitted { notes: [submitted.notes, notes].concat(), ..submitted })?)
-    }
-}
-
 impl ChangeHandler for calls::RunAll {
     type State = Images;
 
@@ -247,10 +220,7 @@ impl ChangeHandler for calls::Start {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        match self.index {
-            Some(index) => start::task(cx, cx.key(&self.job), index).await,
-            None => start::job(cx, cx.key(&self.job)).await,
-        }
+        start::task(cx, cx.key(&self.job), self.index).await
     }
 }
 

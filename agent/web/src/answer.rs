@@ -63,6 +63,10 @@ pub(crate) async fn document(context: &Context) -> Result<Value, Refusal> {
             let replies = context.client.send(*call, context.id.clone(), false).await?;
             Ok(redacted(context, replies.document().await?))
         }
+        Plan::OneJob(call, only) => {
+            let replies = context.client.send(*call, context.id.clone(), false).await?;
+            only(replies.document().await?).map_err(Refusal::failed)
+        }
         Plan::Multiplex(_) => Err(invalid("this route is a stream")),
     }
 }

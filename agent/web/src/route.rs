@@ -9,6 +9,7 @@ use std::any::TypeId;
 use api::{
     Call, JobName,
     calls::{self, Declaration, FieldSource, FieldVisitor, route::Kind},
+    documents::change::{Changed, Submitted, SubmittedAll},
     documents::{Single, whatif::WhatIf},
 };
 use axum::http::Method;
@@ -342,6 +343,8 @@ impl FieldSource for Context {
 /// How to produce the response to a request.
 pub(crate) enum Plan {
     Call(Box<Call>),
+    /// Makes a change that takes a list of jobs for a single job. The function returns that job's part of the response.
+    OneJob(Box<Call>, fn(Value) -> serde_json::Result<Value>),
     Document(Value),
     /// Multiplexes the given GET paths onto one stream.
     Multiplex(Vec<String>),
@@ -362,6 +365,22 @@ pub(crate) trait IntoPlan<T> {
 impl<C: Declaration> IntoPlan<C::Response> for C {
     fn into_plan(self) -> Plan {
         Plan::call(self)
+    }
+}
+
+/// A change of a list of jobs that names only one job.
+pub(crate) struct OneJob<C>(pub(crate) C);
+
+impl IntoPlan<Submitted> for OneJob<calls::RunAll> {
+    fn into_plan(self) -> Plan {
+        let only = |all| Ok(json!(serde_json::from_value::<SubmittedAll>(all)?.into_only_job()));
+        Plan::OneJob(Box::new(self.0.into()), only)
+    }
+}
+
+impl IntoPlan<Changed> for OneJob<calls::StartAll> {
+    fn into_plan(self) -> Plan {
+        Plan::OneJob(Box::new(self.0.into()), |all| Ok(all["items"][0].clone()))
     }
 }
 

@@ -48,15 +48,14 @@ const CALLS: &str = r#"
 {"explain": {"predict_more": {"of": {"new": {"document": {"name": "a", "task": {"image": "file:///none"}}}}}}}
 {"jobs": {"diff_jobs": {"owner": "ann", "documents": [DOCUMENT]}}}
 {"jobs": {"diff_jobs": {"documents": [{"name": "a", "task": {"image": "file:///none"}}]}}}
-{"jobs": {"run": {"create": true, "document": {"name": "a", "task": {"image": "file:///none"}}}}}
-{"jobs": {"run": {"owner": "ann", "create": true, "document": DOCUMENT}}}
+{"jobs": {"run_all": {"jobs": [{"document": {"name": "a", "task": {"image": "file:///none"}}}]}}}
 {"jobs": {"run_all": {"owner": "ann", "jobs": [{"document": DOCUMENT}]}}}
 {"jobs": {"control_update": {JOB, "verb": "pause"}}}
 {"jobs": {"control_update": {JOB, "verb": "resume"}}}
 {"jobs": {"control_update": {JOB, "verb": "promote"}}}
 {"jobs": {"control_update": {JOB, "verb": "abort"}}}
 {"jobs": {"control_update": {JOB, "verb": {"rollback": {}}}}}
-{"jobs": {"start": {JOB}}}
+{"jobs": {"start": {JOB, "index": 0}}}
 {"jobs": {"start_all": {"owner": "ann", "names": ["none"]}}}
 {"jobs": {"stop": {JOB}}}
 {"jobs": {"trigger": {JOB}}}
@@ -308,7 +307,7 @@ const ENTER_DIRECTLY: &str =
     BackUpVolumes RestoreVolumes VerifyVolumes";
 /// Calls that propose a command, for which the ledger checks the job's rights.
 const ENTER_BY_COMMAND: &str =
-    "Run RunAll Stop Restart Scale UnpinCount DeleteJob Trigger ControlUpdate SetSecret RemoveSecret
+    "RunAll Stop Restart Scale UnpinCount DeleteJob Trigger ControlUpdate SetSecret RemoveSecret
     ForgetVolumes StartEmpty RenameVolumes Start StartAll SetMirrorTarget PromoteCopy";
 /// Calls that are no way into a job. An image name is private to its user, and a job keeps the digest that it was
 /// submitted with.

@@ -34,8 +34,8 @@ fn only_the_limits_change_and_no_task_restarts() {
     let fake = FakeAgent::new(|n, call| match (n, call) {
         (_, Call::Explain(ExplainCall::Advise(_))) => vec![item(advice(3)), end()],
         (1, Call::Jobs(JobsCall::ShowJob(_))) => vec![item(job(3, [11, 12])), end()],
-        (_, Call::Jobs(JobsCall::Run(_))) => {
-            vec![item(json!({"name": "web", "was": 3, "version": 4, "changed": true})), end()]
+        (_, Call::Jobs(JobsCall::RunAll(_))) => {
+            vec![item(json!({"jobs": [{"name": "web", "was": 3, "version": 4, "changed": true}]})), end()]
         }
         // The tasks do not have the new limits yet.
         (3, Call::Jobs(JobsCall::ShowJob(_))) => vec![item(job(3, [11, 12])), end()],
@@ -45,18 +45,13 @@ fn only_the_limits_change_and_no_task_restarts() {
     let done = fake.covey(&["advise", "--apply"]);
     let said = "changed ann/web v3 → v4: cpu 1 → 120m; 2 running, none restarted\n";
     assert_eq!((done.code, done.out.as_str(), done.err.as_str()), (Some(0), said, ""));
-    let Call::Jobs(JobsCall::Run(calls::Run {
-        document,
-        owner,
-        create: false,
-        read: Some(read),
-        keep_images: true,
-        keep_origin: true,
-        ..
+    let Call::Jobs(JobsCall::RunAll(calls::RunAll {
+        jobs, owner, keep_images: true, keep_origin: true, ..
     })) = &fake.calls()[2]
     else {
         panic!("{:?}", fake.calls())
     };
+    let [calls::RunJob { document, read: Some(read), .. }] = &jobs[..] else { panic!("{jobs:?}") };
     let wanted = json!({"name": "web", "count": 2, "later": true,
                         "task": {"image": "hello:1", "cpu": "120m", "env": {"A": "b"}}});
     assert_eq!((document.json(), owner.as_deref(), read.version.number), (&wanted, Some("ann"), 3));

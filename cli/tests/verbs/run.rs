@@ -25,7 +25,7 @@ fn answer(version: u64, was: Option<u64>, changed: bool) -> Vec<Step> {
     let uid = "1.7";
     vec![
         item(
-            json!({"name": "web", "owner": "root", "uid": uid, "version": version, "was": was, "changed": changed}),
+            json!({"jobs": [{"name": "web", "owner": "root", "uid": uid, "version": version, "was": was, "changed": changed}]}),
         ),
         end(),
     ]
@@ -40,6 +40,12 @@ fn existing() -> Vec<Step> {
     vec![item(json!({"name": "web", "state": "running", "version": 4, "read": read})), end()]
 }
 
+/// The version that a submission expects its job to have.
+fn read_version(call: &Call) -> Option<ReadVersion> {
+    let Call::Jobs(JobsCall::RunAll(call)) = call else { panic!("{call:?}") };
+    call.jobs[0].read
+}
+
 #[test]
 fn a_new_job_is_created() {
     let fake = FakeAgent::new(|n, _| if n == 0 { not_found() } else { answer(1, None, true) });
@@ -51,21 +57,8 @@ fn a_new_job_is_created() {
         requests[0].call,
         Call::from(calls::ShowJob { job: JobName { owner: None, name: "web".into() } })
     );
-    let Call::Jobs(JobsCall::Run(calls::Run {
-        document,
-        owner: None,
-        create: false,
-        read: None,
-        keep_images: false,
-        keep_origin: false,
-        again: false,
-        force: false,
-    })) = &requests[1].call
-    else {
-        panic!("{:?}", requests[1])
-    };
     let wanted = json!({"name": "web", "count": 3, "task": {"image": "hello:1", "memory": "64MiB"}});
-    assert_eq!(*document.json(), wanted);
+    assert_eq!(requests[1].call, Call::from(calls::RunAll::one(wanted.into(), None, None)));
     for request in &requests {
         assert_eq!(request.protocol, PROTOCOL);
         assert!(
@@ -82,9 +75,7 @@ fn an_update_is_compared_with_the_version_that_was_read() {
     let fake = FakeAgent::new(|n, _| if n == 0 { existing() } else { answer(5, Some(4), true) });
     let done = fake.covey(&["run", &fake.file("web.toml", WEB)]);
     assert_eq!((done.code, done.out.as_str()), (Some(0), "changed web v4 → v5\n"));
-    let Call::Jobs(JobsCall::Run(calls::Run { read: Some(read), .. })) = fake.calls().remove(1) else {
-        panic!("{:?}", fake.calls())
-    };
+    let read = read_version(&fake.calls()[1]).unwrap();
     assert_eq!((read.uid.index, read.version.number), (7, 4));
 }
 
@@ -107,7 +98,7 @@ fn a_stopped_job_is_created_again() {
     };
     let fake = FakeAgent::new(move |n, _| if n == 0 { stopped() } else { answer(1, None, true) });
     assert_eq!(fake.covey(&["run", &fake.file("web.toml", WEB)]).code, Some(0));
-    assert!(matches!(fake.calls()[1], Call::Jobs(JobsCall::Run(calls::Run { read: None, .. }))));
+    assert_eq!(read_version(&fake.calls()[1]), None);
 }
 
 #[test]
@@ -119,10 +110,7 @@ fn create_does_not_read_the_job_first() {
     assert_eq!(done.code, Some(1));
     assert!(done.err.starts_with("covey: cannot run /"), "{}", done.err);
     assert!(done.err.ends_with("web.toml: the job web exists\n  hint: leave out --create to change it\n"));
-    assert!(matches!(
-        fake.calls()[..],
-        [Call::Jobs(JobsCall::Run(calls::Run { create: true, read: None, .. }))]
-    ));
+    assert_eq!(fake.calls().iter().map(read_version).collect::<Vec<_>>(), [None]);
 }
 
 #[test]
@@ -145,7 +133,7 @@ fn no_option_is_ignored_for_an_image() {
         matches!(dry, Call::Jobs(JobsCall::DiffJobs(calls::DiffJobs { owner: Some(owner), .. })) if owner == "shop")
     );
     assert!(
-        matches!(real, Call::Jobs(JobsCall::Run(calls::Run { owner: Some(owner), force: true, .. })) if owner == "shop")
+        matches!(real, Call::Jobs(JobsCall::RunAll(calls::RunAll { owner: Some(owner), force: true, .. })) if owner == "shop")
     );
 }
 

@@ -57,8 +57,8 @@ fn fake(mut steps: impl FnMut(usize) -> Vec<Step> + Send + 'static) -> FakeAgent
     let mut watches = 0;
     FakeAgent::new(move |_, call| match call {
         Call::Jobs(JobsCall::ShowJob(_)) => vec![refuse(ErrorCode::NotFound, "no such job", None)],
-        Call::Jobs(JobsCall::Run(_)) => {
-            vec![item(json!({"version": 1, "was": null, "changed": true})), end()]
+        Call::Jobs(JobsCall::RunAll(_)) => {
+            vec![item(json!({"jobs": [{"version": 1, "was": null, "changed": true}]})), end()]
         }
         Call::Jobs(JobsCall::Watch(_)) => {
             watches += 1;
@@ -202,9 +202,9 @@ fn a_program_on_another_port_is_no_success_and_why_gives_the_same_answer() {
     let mut watches = 0;
     let mut exists = false;
     let fake = FakeAgent::new(move |_, call| match call {
-        Call::Jobs(JobsCall::Run(_)) => {
+        Call::Jobs(JobsCall::RunAll(_)) => {
             exists = true;
-            vec![item(json!({"version": 1, "was": null, "changed": true})), end()]
+            vec![item(json!({"jobs": [{"version": 1, "was": null, "changed": true}]})), end()]
         }
         Call::Jobs(JobsCall::Watch(_)) => {
             watches += 1;
@@ -354,8 +354,8 @@ fn run_with_domain(node: Value, mut route: Value) -> Finished {
     let mut pending = vec!["n1"];
     let fake = FakeAgent::new(move |_, call| match call {
         Call::Jobs(JobsCall::ShowJob(_)) => vec![refuse(ErrorCode::NotFound, "no such job", None)],
-        Call::Jobs(JobsCall::Run(_)) => {
-            vec![item(json!({"version": 1, "was": null, "changed": true})), end()]
+        Call::Jobs(JobsCall::RunAll(_)) => {
+            vec![item(json!({"jobs": [{"version": 1, "was": null, "changed": true}]})), end()]
         }
         Call::Jobs(JobsCall::Watch(_)) => {
             let details = json!({

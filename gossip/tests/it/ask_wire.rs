@@ -38,16 +38,7 @@ fn passed() -> Vec<ForwardedRequest> {
         id: RequestId("0123456789abcdef0123456789abcdef".into()),
         call,
     };
-    let run = Call::from(calls::Run {
-        document: json!({"name": "web"}).into(),
-        owner: None,
-        create: false,
-        read: None,
-        keep_images: false,
-        keep_origin: false,
-        again: false,
-        force: false,
-    });
+    let run = Call::from(calls::RunAll::one(json!({"name": "web"}).into(), None, None));
     let logs = Call::from(calls::Logs {
         job: JobName { owner: None, name: "web".into() },
         index: 2,

@@ -47,16 +47,11 @@ fn about_jobs() -> Vec<Call> {
                 ..Default::default()
             },
         }),
-        Call::from(calls::Run {
-            document: json!({"name": "web", "task": {"image": "hello:1"}, "later": true}).into(),
-            owner: None,
-            create: false,
-            read: Some(ReadVersion { uid: KEY.uid, version: VERSION, revision: 4 }),
-            keep_images: false,
-            keep_origin: false,
-            again: false,
-            force: false,
-        }),
+        Call::from(calls::RunAll::one(
+            json!({"name": "web", "task": {"image": "hello:1"}, "later": true}).into(),
+            None,
+            Some(ReadVersion { uid: KEY.uid, version: VERSION, revision: 4 }),
+        )),
         Call::from(calls::Stop { job: name(), index: None, prune: false }),
         Call::from(calls::ControlUpdate { job: name(), verb: UpdateVerb::Promote }),
         Call::from(calls::ControlUpdate { job: name(), verb: UpdateVerb::Rollback { to: Some(4) } }),
@@ -67,6 +62,7 @@ fn about_jobs() -> Vec<Call> {
             keep_origin: false,
             again: true,
             force: false,
+            rerun: false,
         }),
         Call::from(calls::ListVersions { job: name() }),
         Call::from(calls::DiffJobs {
@@ -124,7 +120,7 @@ fn about_tasks() -> Vec<Call> {
         Call::from(calls::Restart { job: name(), index: Some(0) }),
         Call::from(calls::DeleteJob { job: name() }),
         Call::from(calls::Trigger { job: name() }),
-        Call::from(calls::Start { job: name(), index: None }),
+        Call::from(calls::Start { job: name(), index: 0 }),
         Call::from(calls::StartAll { names: vec!["web".into()], owner: None }),
         Call::from(calls::Scale { job: name(), count: 3, read: None }),
         Call::from(calls::UnpinCount { job: name(), read: None }),

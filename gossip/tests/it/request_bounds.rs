@@ -71,16 +71,7 @@ fn a_refusal_names_the_field_its_length_and_the_bound() {
     let path = Call::from(calls::CopyOut { job: name(), index: 0, path: long, previous: false });
     assert_eq!(said(path), "`path` has 7000000 bytes, and at most 4096 are allowed");
     let document = json!({"name": "web", "task": {"env": {"A": "a".repeat(200_000)}}});
-    let run = Call::from(calls::Run {
-        document: document.into(),
-        owner: None,
-        create: true,
-        read: None,
-        keep_images: false,
-        keep_origin: false,
-        again: false,
-        force: false,
-    });
+    let run = Call::from(calls::RunAll::one(document.into(), None, None));
     assert_eq!(said(run), "`document.task.env.A` has 200000 bytes, and at most 131071 are allowed");
     let many = Call::from(calls::Grant {
         principal: Principal("ann".into()),

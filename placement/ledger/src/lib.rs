@@ -16,6 +16,7 @@ mod answer;
 mod apply;
 mod cell;
 mod context;
+mod entry_format;
 mod jobs;
 pub mod level;
 mod pairs;
@@ -138,7 +139,7 @@ pub use crate::{
         },
         share::Share,
         stored_document::StoredDocument,
-        submit_all::Submission,
+        submit_all::{Submission, Submissions},
         summary::Summary,
         system::{NodeUse, SystemNodes},
         update::{StuckTask, Update, UpdateCause, UpdateState, UpdateStep, UpdateVerb},
@@ -161,6 +162,7 @@ pub struct Entry {
     /// The ledger level that a voter must support to apply this entry.
     #[serde(default = "level::first", skip_serializing_if = "level::is_first")]
     pub level: u32,
+    #[serde(serialize_with = "entry_format::serialize")]
     pub command: Command,
 }
 
@@ -365,17 +367,18 @@ pub enum Command {
     },
     /// Starts a drain, or ends it if `on` is false. A draining node's tasks move to other nodes, and it gets
     /// no new ones.
+    #[serde(alias = "drain_within")]
     Drain {
         node: NodeId,
+        #[serde(default = "entry_format::drain_is_on")]
         on: bool,
         /// The node is about to leave the cell and gives up its vote.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         leaves: bool,
-    },
-    /// Starts a drain, or continues one, with a deadline: `within_ms` after the entry's `at_ms`.
-    DrainWithin {
-        node: NodeId,
-        within_ms: u64,
+        /// Starts or continues the drain with a deadline, this long after the entry's `at_ms`. `on` and `leaves`
+        /// are then ignored.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        within_ms: Option<u64>,
     },
     /// Sets labels of a node. A label without a value is removed.
     Label {
@@ -498,29 +501,9 @@ pub enum Command {
     Activate {
         node: NodeId,
     },
-    /// Creates or changes a job.
-    Submit {
-        job: JobKey,
-        /// The document as submitted, including unknown keys.
-        document: Value,
-        /// The digest of each image at submission: reference → digest.
-        images: BTreeMap<String, String>,
-        expect: Expect,
-        /// Accept this version even if it was rolled back before.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        again: bool,
-        /// Accept this version even if it drops a contract that another job needs.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        force: bool,
-    },
-    /// Atomically creates or changes several jobs.
-    SubmitAll {
-        jobs: Vec<Submission>,
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        again: bool,
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        force: bool,
-    },
+    /// Creates or changes jobs atomically.
+    #[serde(rename = "submit_all", alias = "submit")]
+    Submit(Submissions),
     /// A user pauses, resumes, approves or rolls back a job's update.
     ControlUpdate {
         job: JobKey,
@@ -636,17 +619,31 @@ pub(crate) enum Right<'a> {
 }
 
 impl Command {
+    /// Submits one job on its own (see [`Submissions::alone`]).
+    pub fn submit(job: JobKey, document: Value, images: BTreeMap<String, String>, expect: Expect) -> Command {
+        Command::Submit(Submissions::one(job, document, images, expect))
+    }
+
+    /// Submits jobs together.
+    pub fn submit_all(jobs: Vec<Submission>) -> Command {
+        Command::Submit(Submissions { jobs, ..Submissions::default() })
+    }
+
+    /// Starts a drain without a deadline, or ends a drain.
+    pub fn drain(node: NodeId, on: bool) -> Command {
+        Command::Drain { node, on, leaves: false, within_ms: None }
+    }
+
     /// The lowest level at which a ledger accepts this command.
     pub fn level(&self) -> u32 {
         match self {
             Command::Label { labels, .. } if labels.contains_key(TEST_LABEL) => TEST_LEVEL,
             Command::Clock(_) => level::LEVEL_2_1,
             Command::Mirror(step) => step.change.level(),
-            Command::Submit { document, .. } => level_of_job(document),
             Command::Monitoring(Monitoring::RemoveRule { name, .. }) if name == "volume-diverged" => {
                 level::LEVEL_2_1
             }
-            Command::SubmitAll { jobs, .. } => level_of_jobs(jobs.iter()),
+            Command::Submit(new) => level_of_jobs(new.jobs.iter()),
             Command::Backup(BackupStep::Restore(part)) => {
                 level_of_jobs(part.jobs.iter().map(|job| &job.submission))
             }
@@ -657,7 +654,7 @@ impl Command {
     /// Returns the right that a user needs for this command. A command that is not listed here is reserved for admins.
     pub(crate) fn right(&self) -> Right<'_> {
         match self {
-            Command::Submit { .. } | Command::SubmitAll { .. } => Right::SubmitJobs,
+            Command::Submit(_) => Right::SubmitJobs,
             Command::ControlUpdate { job, verb: UpdateVerb::Rollback { .. } } => {
                 Right::ChangeJobs(Vec::from([job]))
             }
@@ -686,11 +683,10 @@ impl Command {
     /// Returns the jobs whose resource requests this command can increase. Rollbacks are checked separately.
     pub(crate) fn growing_jobs(&self) -> Vec<&JobKey> {
         match self {
-            Command::Submit { job, .. }
-            | Command::Scale { job, .. }
-            | Command::Unpin { job, .. }
-            | Command::Restart { job, .. } => Vec::from([job]),
-            Command::SubmitAll { jobs, .. } => jobs.iter().map(|new| &new.job).collect(),
+            Command::Scale { job, .. } | Command::Unpin { job, .. } | Command::Restart { job, .. } => {
+                Vec::from([job])
+            }
+            Command::Submit(new) => new.jobs.iter().map(|new| &new.job).collect(),
             _ => Vec::new(),
         }
     }
@@ -711,20 +707,16 @@ impl Command {
     /// Returns the jobs that this command submits, with their documents.
     pub fn documents(&self) -> Vec<(&JobKey, &Value)> {
         match self {
-            Command::Submit { job, document, .. } => Vec::from([(job, document)]),
-            Command::SubmitAll { jobs, .. } => jobs.iter().map(|new| (&new.job, &new.document)).collect(),
+            Command::Submit(new) => new.documents(),
             _ => Vec::new(),
         }
     }
 }
 
-/// Returns the highest level that a key or an alert rule of this job needs.
-fn level_of_job(document: &Value) -> u32 {
-    JOB.level_of(document).max(level_of_rules(document))
-}
-
+/// Returns the highest level that a key or an alert rule of these jobs needs.
 fn level_of_jobs<'a>(jobs: impl Iterator<Item = &'a Submission>) -> u32 {
-    jobs.map(|job| level_of_job(&job.document)).fold(level::first(), u32::max)
+    jobs.map(|job| JOB.level_of(&job.document).max(level_of_rules(&job.document)))
+        .fold(level::first(), u32::max)
 }
 
 impl Ledger {
@@ -735,8 +727,7 @@ impl Ledger {
             Command::CreateCell { .. } => Ok(UNCHANGED),
             Command::Admit { node, name } => Ok(Answer::done(self.add_member(at, *node, name, None)?.1)),
             Command::Remove { node, proof } => self.remove(*node, proof.as_deref()),
-            Command::Drain { node, on, leaves } => self.drain(*node, *on, *leaves),
-            Command::DrainWithin { node, within_ms } => self.drain_within(at, *node, *within_ms),
+            Command::Drain { node, on, leaves, within_ms } => self.drain(at, *node, *on, *leaves, *within_ms),
             Command::Label { node, labels } => self.label(*node, labels),
             Command::Address { node, addr, key_hash } => self.address(*node, addr, key_hash.as_deref()),
             Command::Network { node, report } => self.record_network(*node, report),
@@ -771,27 +762,7 @@ impl Ledger {
             Command::ApiToken { hash, token, ttl_ms } => self.create_api_token(at, hash, token, *ttl_ms),
             Command::RemoveToken { hash } => self.remove_token(hash),
             Command::Activate { node } => self.activate(at, *node),
-            Command::Submit { job, document, images, expect, again, force } => {
-                self.check_against_others(&command.documents(), *force)?;
-                self.check_allowed(&command.documents())?;
-                self.check_volume_sizes(&command.documents())?;
-                self.check_mirrors(&command.documents())?;
-                // A submission can also roll back other jobs.
-                let before = self.jobs.clone();
-                let answer = self.submit(at, job, &at.document(document), images, expect, *again)?;
-                if matches!(answer, Answer::Done { changed: true, .. }) {
-                    self.check_order([job]).inspect_err(|_| self.jobs = before)?;
-                    self.choose_ports([job]);
-                }
-                Ok(answer)
-            }
-            Command::SubmitAll { jobs, again, force } => {
-                self.check_against_others(&command.documents(), *force)?;
-                self.check_allowed(&command.documents())?;
-                self.check_volume_sizes(&command.documents())?;
-                self.check_mirrors(&command.documents())?;
-                self.submit_all(at, jobs, *again)
-            }
+            Command::Submit(new) => self.submit_all(at, new),
             Command::ControlUpdate { job, verb } => self.control_update(at, job, *verb),
             Command::StepUpdate { uid, update, seq, step } => {
                 Ok(self.step_update(at, *uid, *update, *seq, step))

@@ -113,7 +113,7 @@ impl Question<'_> {
         }
         let job = self.wanted.key.clone();
         let images = self.wanted.record.images.clone();
-        (Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }, line)
+        (Command::submit(job, document, images, Expect::Any), line)
     }
 
     /// Returns the dotted path from which the index gets a `[task]` key.

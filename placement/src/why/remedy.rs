@@ -63,7 +63,7 @@ impl Question<'_> {
         for (at, remedy) in remedies.iter().enumerate() {
             match remedy {
                 Remedy::Undrain(node) => {
-                    let command = Command::Drain { node: *node, on: false, leaves: false };
+                    let command = Command::drain(*node, false);
                     commands.push((command, format!("covey node undrain {}", self.node_name(*node))));
                 }
                 Remedy::Label(node, _) if labels(job, &remedies[..at], *node).is_empty() => {

@@ -67,22 +67,8 @@ fn entries() -> Vec<Entry> {
     let images = || BTreeMap::from([("hello:1".to_string(), "sha256:0f".to_string())]);
     let document = |count| json!({"name": "etl", "kind": "batch", "count": count, "task": {"image": "hello:1", "cpu": 0.5}});
     let asked = [
-        Command::Submit {
-            job: key(),
-            document: document(4),
-            images: images(),
-            expect: Expect::Absent,
-            again: false,
-            force: false,
-        },
-        Command::Submit {
-            job: key(),
-            document: document(3),
-            images: images(),
-            expect: Expect::Version { uid, version, revision: 0 },
-            again: false,
-            force: false,
-        },
+        Command::submit(key(), document(4), images(), Expect::Absent),
+        Command::submit(key(), document(3), images(), Expect::Version { uid, version, revision: 0 }),
         Command::Scale { job: key(), count: 4, expect: Expect::Any },
         Command::Stop { job: key(), index: Some(2) },
         Command::Restart { job: key(), index: None },
@@ -147,13 +133,16 @@ fn entries_and_answers() {
 #[test]
 fn entries_of_updates_and_the_record_that_they_lead_to() {
     let job = || JobKey { owner: "ann".into(), name: "web".into() };
-    let submit = |image: &str| Command::Submit {
-        job: job(),
-        document: json!({"name": "web", "count": 3, "max_unavailable": "50%", "task": {"image": image}}),
-        images: [(image.to_string(), "sha256:0f".to_string())].into(),
-        expect: Expect::Any,
-        again: image == "hello:2",
-        force: false,
+    let submit = |image: &str| {
+        Command::Submit(ledger::Submissions {
+            again: image == "hello:2",
+            ..ledger::Submissions::one(
+                job(),
+                json!({"name": "web", "count": 3, "max_unavailable": "50%", "task": {"image": image}}),
+                [(image.to_string(), "sha256:0f".to_string())].into(),
+                Expect::Any,
+            )
+        })
     };
     let uid = Uid { cell: 1, index: 3, part: 0 };
     let step = |seq, step| Command::StepUpdate { uid, update: 5, seq, step };
@@ -237,9 +226,23 @@ fn a_snapshot_of_the_ledger() {
 
 fn assert_formats(cases: impl IntoIterator<Item = (Command, Value)>) {
     for (command, written) in cases {
-        assert_eq!(serde_json::to_value(&command).unwrap(), written);
+        assert_eq!(json!(Entry::new(None, 0, command.clone()))["command"], written);
         assert_eq!(serde_json::from_value::<Command>(written).unwrap(), command);
     }
+}
+
+#[test]
+fn a_job_on_its_own_is_written_under_another_name_than_a_list() {
+    let one = ledger::Submissions::one(key(), json!({"name": "etl"}), BTreeMap::new(), Expect::Any);
+    let written = json!({"job": key(), "document": {"name": "etl"}, "images": {}, "expect": "any"});
+    let mut forced = written.clone();
+    forced["force"] = json!(true);
+    assert_formats([
+        (Command::submit_all(one.jobs.clone()), json!({"submit_all": {"jobs": [written]}})),
+        (Command::Submit(one.clone()), json!({"submit": written})),
+        (Command::Submit(ledger::Submissions { force: true, ..one }), json!({"submit": forced})),
+    ]);
+    assert!(serde_json::from_value::<Command>(json!({"submit": {"job": key()}})).is_err());
 }
 
 #[test]
@@ -269,16 +272,13 @@ fn commands_about_the_cell() {
             Command::Remove { node, proof: Some("30".into()) },
             json!({"remove": {"node": "00000000000000a1", "proof": "30"}}),
         ),
+        (Command::drain(node, true), json!({"drain": {"node": "00000000000000a1", "on": true}})),
         (
-            Command::Drain { node, on: true, leaves: false },
-            json!({"drain": {"node": "00000000000000a1", "on": true}}),
-        ),
-        (
-            Command::Drain { node, on: true, leaves: true },
+            Command::Drain { node, on: true, leaves: true, within_ms: None },
             json!({"drain": {"node": "00000000000000a1", "on": true, "leaves": true}}),
         ),
         (
-            Command::DrainWithin { node, within_ms: 5 },
+            Command::Drain { node, on: true, leaves: false, within_ms: Some(5) },
             json!({"drain_within": {"node": "00000000000000a1", "within_ms": 5}}),
         ),
         (

@@ -73,7 +73,10 @@ pub(crate) fn submit(world: &mut World, keys: Value, again: bool) -> Result<bool
     let images = [("hello:1".to_string(), crate::world::DIGEST.to_string())].into();
     let document = crate::world::document("web", keys);
     let expect = ledger::Expect::Any;
-    let command = Command::Submit { job: job("me", "web"), document, images, expect, again, force: false };
+    let command = Command::Submit(ledger::Submissions {
+        again,
+        ..ledger::Submissions::one(job("me", "web"), document, images, expect)
+    });
     match world.ledger.apply(index, &Entry::new(None::<RequestStamp>, 0, command)) {
         Answer::Done { changed, .. } => Ok(changed),
         Answer::Refused(rejection) => Err(rejection.refusal()),

@@ -164,14 +164,7 @@ impl World {
     pub(crate) fn submit(&mut self, owner: &str, name: &str, keys: Value) -> &mut Self {
         let images = BTreeMap::from([("hello:1".to_string(), DIGEST.to_string())]);
         let document = document(name, keys);
-        self.entry(Command::Submit {
-            job: job(owner, name),
-            document,
-            images,
-            expect: Expect::Any,
-            again: false,
-            force: false,
-        });
+        self.entry(Command::submit(job(owner, name), document, images, Expect::Any));
         self
     }
 

@@ -76,14 +76,12 @@ mod tests {
         for id in 1..=3 {
             commands.push(Command::Admit { node: NodeId(id), name: format!("n{id}") });
         }
-        commands.push(Command::Submit {
-            job: job(),
-            document: json!({"name": "web", "band": "batch", "count": 4, "task": {"image": "hello:1"}}),
-            images: BTreeMap::from([("hello:1".into(), format!("sha256:{}", "0".repeat(64)))]),
-            expect: Expect::Any,
-            again: false,
-            force: false,
-        });
+        commands.push(Command::submit(
+            job(),
+            json!({"name": "web", "band": "batch", "count": 4, "task": {"image": "hello:1"}}),
+            BTreeMap::from([("hello:1".into(), format!("sha256:{}", "0".repeat(64)))]),
+            Expect::Any,
+        ));
         for (index, command) in (1..).zip(commands) {
             ledger.apply(index, &Entry::new(None, 0, command));
         }

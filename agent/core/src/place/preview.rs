@@ -39,7 +39,7 @@ pub fn preview_jobs(
 ) -> Result<impl Iterator<Item = Result<JobDiff, Refusal>>, Refusal> {
     let names: Vec<JobKey> = jobs.iter().map(|new| new.job.clone()).collect();
     let mut ledger = cell.ledger.clone();
-    let command = Command::SubmitAll { jobs, again: false, force: false };
+    let command = Command::submit_all(jobs);
     let entry = Entry::new(None, cell.view.wall_ms, command);
     if let Answer::Refused(refusal) =
         ledger.apply_parsed(ledger.applied + 1, &entry, &|json| cell.parsed_job(json))

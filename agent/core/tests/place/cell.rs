@@ -168,7 +168,7 @@ impl Cell {
                         "env": {"A": if self.dice.chance(40) { "b" } else { "c" }}},
                 });
                 let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
-                Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
+                Command::submit(job, document, images, Expect::Any)
             }
             5..7 => Command::Scale { job, count, expect: Expect::Any },
             7 => Command::Restart { job, index },

@@ -148,14 +148,7 @@ impl TestCell {
         let document = json!({"name": job.name, "band": "production", "count": JOB_TASKS,
             "task": {"image": "hello:1", "cpu": "1", "memory": "1GiB"}});
         let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
-        self.commit(Command::Submit {
-            job,
-            document,
-            images,
-            expect: Expect::Any,
-            again: false,
-            force: false,
-        });
+        self.commit(Command::submit(job, document, images, Expect::Any));
         self.settle();
     }
 

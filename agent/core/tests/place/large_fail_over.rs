@@ -40,7 +40,7 @@ fn web() -> JobKey {
 fn submit(job: &JobKey) -> Command {
     let document = json!({"name": "web", "band": "batch", "task": {"image": "hello:1", "cpu": "1", "memory": "1GiB", "ports": ["http"]}});
     let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
-    Command::Submit { job: job.clone(), document, images, expect: Expect::Any, again: false, force: false }
+    Command::submit(job.clone(), document, images, Expect::Any)
 }
 
 /// Returns the receivers and the sizes of the changes to the service list when the first task becomes ready.

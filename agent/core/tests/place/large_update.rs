@@ -101,7 +101,7 @@ impl Cell {
         let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
         let job = JobKey { name: document["name"].as_str().unwrap().into(), ..web() };
         let expect = Expect::Any;
-        self.entry(Command::Submit { job, document, images, expect, again: false, force: false });
+        self.entry(Command::submit(job, document, images, expect));
         self.event(PlacerEvent::Ledger(Arc::new(self.ledger.clone())));
     }
 

@@ -48,7 +48,7 @@ fn in_sync() -> Ledger {
         Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 },
         Command::Admit { node: PRIMARY, name: "n1".into() },
         Command::Admit { node: SECONDARY, name: "n2".into() },
-        Command::Submit { job: key().job, document, images, expect: Expect::Any, again: false, force: false },
+        Command::submit(key().job, document, images, Expect::Any),
         Command::Volumes(VolumeStep::Update(vec![record])),
         step(MirrorChange::Create { node: PRIMARY, bytes: 4 << 30, as_of: u64::MAX }),
         step(MirrorChange::Pair { revision: 1, change: PairChange::SetSecondary(SECONDARY) }),

@@ -189,14 +189,7 @@ fn an_index_that_moves_and_a_new_sibling_begin_where_the_job_had_settled() {
     let mut cell = Cell::new();
     let document = json!({"name": "web", "band": "batch", "count": 1, "task": {"image": "hello:1", "cpu": "500m", "memory": "1GiB"}});
     let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
-    cell.entry(Command::Submit {
-        job: job(),
-        document,
-        images,
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    });
+    cell.entry(Command::submit(job(), document, images, Expect::Any));
     cell.run(MINUTE);
     let (first, limit) = cell.reserved(0);
     assert_eq!(limit, [500, 1 << 30]);
@@ -221,14 +214,7 @@ fn an_index_that_moves_and_a_new_sibling_begin_where_the_job_had_settled() {
     let stranger = JobKey { owner: "bob".into(), name: "web".into() };
     let document = json!({"name": "web", "band": "batch", "count": 1, "task": {"image": "hello:1", "cpu": "500m", "memory": "1GiB"}});
     let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
-    cell.entry(Command::Submit {
-        job: stranger.clone(),
-        document,
-        images,
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    });
+    cell.entry(Command::submit(stranger.clone(), document, images, Expect::Any));
     cell.run(MINUTE);
     let report = find_task(&cell.nodes[&other], &stranger, 0).unwrap();
     assert_eq!(report.reservation, report.request, "other people's job of the same name");

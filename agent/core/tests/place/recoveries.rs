@@ -61,8 +61,7 @@ impl Cell {
         let document = json!({"name": job.name, "task": {"image": "a"}});
         let images = [("a".into(), "sha256:a".into())].into();
         self.acknowledged.insert(job.clone());
-        let submit =
-            Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false };
+        let submit = Command::submit(job, document, images, Expect::Any);
         commit(&mut self.node(id).ledger, submit);
     }
 

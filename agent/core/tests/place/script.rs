@@ -141,12 +141,14 @@ impl Script {
             "drain" | "undrain" => {
                 let node = self.id(&name);
                 let on = words[0] == "drain";
-                self.entry(Command::Drain { node, on, leaves: false });
+                self.entry(Command::drain(node, on));
             }
             "deadline" => {
-                self.entry(Command::DrainWithin {
+                self.entry(Command::Drain {
                     node: self.id(&name),
-                    within_ms: words[2].parse().unwrap(),
+                    on: true,
+                    leaves: false,
+                    within_ms: Some(words[2].parse().unwrap()),
                 });
             }
             "set" => self.set(words[1]),
@@ -357,14 +359,7 @@ impl Script {
             }
         }
         let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
-        self.entry(Command::Submit {
-            job: job.clone(),
-            document,
-            images,
-            expect: Expect::Any,
-            again: false,
-            force: false,
-        });
+        self.entry(Command::submit(job.clone(), document, images, Expect::Any));
     }
 
     fn set(&mut self, json: &str) {

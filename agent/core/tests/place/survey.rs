@@ -279,7 +279,7 @@ fn findings_of_one_kind_are_one_problem_and_a_blocked_drain_is_another() {
         cell.only_problem(),
         "broken 2 nodes, 0 tasks: bad disk; likewise 1 more node => covey cell doctor"
     );
-    cell.entry(Command::Drain { node: NodeId(1), on: true, leaves: false });
+    cell.entry(Command::drain(NodeId(1), true));
     assert!(cell.problems()[1].ends_with("=> covey node drain n1 --deadline 10m"));
 }
 
@@ -291,7 +291,7 @@ fn a_drain_that_waits_for_a_volume_names_the_command_that_moves_it() {
         let held = IndexVolumes { names: ["data".to_owned()].into(), ..IndexVolumes::default() };
         node.info.volumes.insert("ann/db".into(), [(0, held)].into());
     });
-    cell.entry(Command::Drain { node, on: true, leaves: false });
+    cell.entry(Command::drain(node, true));
     assert!(cell.only_problem().ends_with("=> covey volume move ann/db/0 NODE"));
 }
 

@@ -114,14 +114,7 @@ impl Cell {
         let mut document = json!({"name": name, "band": "batch", "task": task});
         model::job::document::merge(&mut document, keys);
         let images = [("hello:1".into(), "sha256:00".into())].into();
-        let submit = Command::Submit {
-            job: key(name),
-            document,
-            images,
-            expect: Expect::Any,
-            again: false,
-            force: false,
-        };
+        let submit = Command::submit(key(name), document, images, Expect::Any);
         assert!(matches!(self.entry(submit), Answer::Done { .. }));
     }
 

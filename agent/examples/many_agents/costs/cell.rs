@@ -237,7 +237,7 @@ pub(super) fn submit(job: JobKey, count: usize, cpu: &str) -> Command {
     let document = json!({"name": job.name, "band": "production", "count": count,
         "task": {"image": "hello:1", "cpu": cpu, "memory": "256MiB", "ports": ["http"]}});
     let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
-    Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
+    Command::submit(job, document, images, Expect::Any)
 }
 
 /// The number of tasks that the nodes have started. Reading it costs the placer nothing.

@@ -34,7 +34,7 @@ fn submission(number: usize, count: usize) -> Value {
     let document = json!({
         "name": name, "band": "production", "count": count, "require": [format!("{LABEL} = yes")], "task": task,
     });
-    json!({"protocol": api::PROTOCOL, "id": name, "call": {"jobs": {"run": {"document": document, "create": true}}}})
+    json!({"protocol": api::PROTOCOL, "id": name, "call": {"jobs": {"run_all": {"jobs": [{"document": document}]}}}})
 }
 
 fn send(socket: &Path, request: &Value) {

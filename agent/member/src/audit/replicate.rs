@@ -39,7 +39,7 @@ pub fn keepers(cell: &Cell) -> Vec<NodeId> {
 /// A successful submission can wait: the ledger already records who made it, and its tasks need the keepers'
 /// disks right now. Any other request may be the last thing that this node does.
 pub(super) fn can_wait(entry: &AuditEntry) -> bool {
-    entry.verb == calls::Run::VERB.name() && entry.outcome.is(Outcome::Done)
+    entry.verb == calls::RunAll::VERB.name() && entry.outcome.is(Outcome::Done)
 }
 
 /// Replicates entries to the keepers. Runs for the lifetime of the agent.

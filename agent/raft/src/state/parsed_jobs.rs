@@ -78,14 +78,7 @@ mod tests {
 
         let key = JobKey { owner: "ann".into(), name: "web".into() };
         let images = [("a".into(), "digest".into())].into();
-        let submit = Command::Submit {
-            job: key.clone(),
-            document,
-            images,
-            expect: Expect::Any,
-            again: false,
-            force: false,
-        };
+        let submit = Command::submit(key.clone(), document, images, Expect::Any);
         handle.propose(&Entry::new(None, 1, submit)).await.unwrap();
         assert!(Arc::ptr_eq(&parsed, &handle.state().jobs[&key].job().unwrap()));
         assert!(handle.view.parsed_jobs.0.lock().is_empty());

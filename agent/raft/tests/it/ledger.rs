@@ -22,14 +22,12 @@ fn first() -> Vec<Entry> {
 }
 
 fn submit(name: &str) -> Entry {
-    entry(Command::Submit {
-        job: JobKey { owner: "root".into(), name: name.into() },
-        document: json!({"name": name, "count": 1, "task": {"image": "hello:1"}}),
-        images: BTreeMap::from([("hello:1".into(), format!("sha256:{}", "0".repeat(64)))]),
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    })
+    entry(Command::submit(
+        JobKey { owner: "root".into(), name: name.into() },
+        json!({"name": name, "count": 1, "task": {"image": "hello:1"}}),
+        BTreeMap::from([("hello:1".into(), format!("sha256:{}", "0".repeat(64)))]),
+        Expect::Any,
+    ))
 }
 
 fn place() -> (TempDir, PathBuf) {

@@ -244,14 +244,12 @@ async fn many_large_entries_reach_a_voter_over_a_slow_link() {
     leader.initialize(vec![found(), admit(1)]).await.unwrap();
     nodes.0.lock().unwrap().insert(NodeId(1), leader.clone());
     let mut ledgers = BTreeMap::from([(1, leader)]);
-    let large = entry(Command::Submit {
-        job: model::ids::JobKey { owner: "root".into(), name: "a".into() },
-        document: json!({"fill": "a".repeat(50_000)}),
-        images: BTreeMap::new(),
-        expect: ledger::Expect::Any,
-        again: false,
-        force: false,
-    });
+    let large = entry(Command::submit(
+        model::ids::JobKey { owner: "root".into(), name: "a".into() },
+        json!({"fill": "a".repeat(50_000)}),
+        BTreeMap::new(),
+        ledger::Expect::Any,
+    ));
     for _ in 0..20 {
         insist(&ledgers, &large).await;
     }

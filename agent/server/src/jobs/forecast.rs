@@ -192,7 +192,7 @@ impl Question {
             }
             WhatIfCall::Undrain { node } => {
                 let node = find_node(&cell.ledger, node)?;
-                Scenario::Commands(vec![Command::Drain { node, on: false, leaves: false }])
+                Scenario::Commands(vec![Command::drain(node, false)])
             }
             WhatIfCall::Label { node, labels } => {
                 let node = find_node(&cell.ledger, node)?;
@@ -272,7 +272,7 @@ impl Question {
 
     /// Builds the command for `covey run`, and checks that the caller is authorized to issue it.
     fn submit(&self, cell: &Forecast, jobs: Vec<Submission>) -> Result<Command, Refusal> {
-        let command = Command::SubmitAll { jobs, again: false, force: false };
+        let command = Command::submit_all(jobs);
         cell.ledger.authorize_parsed(&self.stamp.principal, &command, &|json| cell.parsed_job(json))?;
         Ok(command)
     }

@@ -14,15 +14,6 @@ use crate::{
 
 const EVENT: &str = "start_requested";
 
-pub(super) async fn job(cx: &Context<'_>, key: JobKey) -> Decided<Changed> {
-    if cx.ledger().jobs.get(&key).is_some_and(|record| record.is_finished() && !record.stopped) {
-        let hint = "`covey run FILE` runs it again";
-        return Err(Refusal::conflict(format_args!("job {key} has run to its end"), hint).into());
-    }
-    let mut started = jobs(cx, &[key]).await?;
-    Ok(started.pop().unwrap_or_default())
-}
-
 /// Starts a task that was stopped by its index. Unlike a restart, this leaves a running task alone.
 pub(super) async fn task(cx: &Context<'_>, key: JobKey, index: u32) -> Decided<Changed> {
     let is_started = |record: &JobRecord| record.desired_indexes().any(|desired| desired == index);
@@ -41,6 +32,10 @@ pub(super) async fn jobs(cx: &Context<'_>, keys: &[JobKey]) -> Decided<Vec<Chang
     let mut rules = Vec::new();
     for key in keys {
         let record = ledger.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?;
+        if keys.len() == 1 && record.is_finished() && !record.stopped {
+            let hint = "`covey run FILE` runs it again";
+            return Err(Refusal::conflict(format_args!("job {key} has run to its end"), hint).into());
+        }
         if !record.stopped || jobs.iter().any(|job| job.job == *key) {
             continue;
         }
@@ -54,7 +49,7 @@ pub(super) async fn jobs(cx: &Context<'_>, keys: &[JobKey]) -> Decided<Vec<Chang
     if !jobs.is_empty() {
         alerts::check_within_budget(cx, rules).await?;
         let documents: Vec<&JobDocument> = documents.iter().collect();
-        cx.propose_jobs(Command::SubmitAll { jobs, again: false, force: false }, &documents).await?;
+        cx.propose_jobs(Command::submit_all(jobs), &documents).await?;
     }
     for key in &started {
         cx.record(of_job(EVENT, key, format!("{} started it", cx.stamp.principal.name())));

@@ -1,8 +1,7 @@
 //! Validates new jobs and new versions of jobs, and submits them to the ledger.
 
-use std::{slice, sync::Arc};
+use std::sync::Arc;
 
-use agent_control::errors::invalid;
 use agent_images::Images;
 use agent_member::journal::of_job;
 use api::{
@@ -10,7 +9,7 @@ use api::{
     calls::{self, RunJob},
     documents::change::{Submitted, SubmittedAll},
 };
-use ledger::{Command, Expect, JobRecord, Ledger, Origin, Submission};
+use ledger::{Command, Expect, JobRecord, Ledger, Origin, Submission, Submissions};
 use model::{
     error::{ErrorCode, Refusal},
     ids::JobKey,
@@ -78,66 +77,6 @@ impl NewJobs<'_> {
     }
 }
 
-pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitted> {
-    let job = call.document.job()?;
-    check_count(job.count)?;
-    alerts::check_within_budget(cx, job.alerts.to_vec()).await?;
-    let key = JobKey { owner: owner_of(&cx.stamp, call.owner.as_ref())?, name: job.name.clone() };
-    let mut completed = call.document.clone();
-    route_secrets::check_certificates(cx, &key.owner, slice::from_ref(&completed)).await?;
-    let mut notes = defaults::limit_notes(cx, slice::from_ref(&completed)).await;
-    notes.extend(mirror_notes(cx, &key.owner, slice::from_ref(&completed)).await);
-    let ledger = cx.ledger();
-    notes.extend(defaults::add_bands(
-        &ledger,
-        &cx.stamp.principal,
-        &key.owner,
-        slice::from_mut(&mut completed),
-    ));
-    notes.extend(defaults::quota_notes(&ledger, &key.owner, slice::from_ref(&completed)));
-    notes.extend(defaults::namesake_note(&ledger, &key));
-    let there = ledger.jobs.get(&key).filter(|r| !r.stopped);
-    let images = match ledger.jobs.get(&key) {
-        Some(record) if call.keep_images => record.images.clone(),
-        _ => cx.forwarded.images.clone().unwrap_or_default(),
-    };
-    let was = there.map(|r| (r.uid, r.version));
-    let by = cx.stamp.principal.name();
-    // Only `SubmitAll` stores an origin, but it does not rerun a finished job.
-    let kept = ledger.jobs.get(&key).filter(|record| call.keep_origin && !record.is_finished());
-    let job = key.clone();
-    let document = completed.json().clone();
-    let expect = call.read.filter(|_| !call.create).map_or(Expect::Absent, as_read);
-    let calls::Run { again, force, .. } = *call;
-    let command = match kept.and_then(|record| record.origin().cloned()) {
-        None => Command::Submit { job, document, images, expect, again, force },
-        origin => Command::SubmitAll {
-            jobs: vec![Submission { job, document, images, expect, origin }],
-            again,
-            force,
-        },
-    };
-    drop(ledger);
-    let remark = cx.remark();
-    let (done, changed) = cx.propose_jobs(command, &[&completed]).await?;
-    let done = done.or_else(|| cx.ledger().jobs.get(&key).map(|now| (now.uid, now.version)));
-    let Some((uid, version)) = done else {
-        return Err(invalid(format!("the ledger did not return the current version of {key}")).into());
-    };
-    let was = was.filter(|(old, _)| *old == uid).map(|(_, version)| version.number);
-    if changed {
-        let text = match was {
-            Some(was) if was == version.number => format!("{by} changed its settings"),
-            Some(was) => format!("{by} changed it from version {was} to {}", version.number),
-            None => format!("{by} created it"),
-        };
-        record_submission(cx, &key, &completed, text + &remark);
-    }
-    let chosen_ports = chosen_ports(cx, &key);
-    let JobKey { owner, name } = key;
-    Ok(Submitted { name, owner, uid: Some(uid), version: version.number, was, changed, chosen_ports, notes })
-}
-
 /// Returns the published ports that the cell has chosen for a job.
 fn chosen_ports(cx: &Context<'_>, key: &JobKey) -> Vec<String> {
     let ledger = cx.ledger();
@@ -166,10 +105,11 @@ fn record_submission(cx: &Context<'_>, key: &JobKey, document: &JobDocument, tex
     cx.record(event);
 }
 
-/// Submits several jobs in one entry.
+/// Submits jobs in one entry.
 pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: String) -> Decided<SubmittedAll> {
     let jobs = &call.jobs;
     let calls::RunAll { again, force, .. } = *call;
+    let rerun = call.rerun && jobs.len() == 1;
     let mut rules = Vec::new();
     for job in jobs {
         // An invalid document is reported below.
@@ -200,6 +140,8 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
                 _ => digests_of(&job, &images),
             };
             let origin = match ledger.jobs.get(&key) {
+                // The ledger does not run a job again that has an origin.
+                Some(record) if rerun && call.keep_origin && record.is_finished() => None,
                 Some(record) if call.keep_origin => record.origin().cloned(),
                 _ => origin.clone(),
             };
@@ -214,26 +156,38 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
     let remark = cx.remark();
     let before = cx.ledger();
     notes.extend(jobs.iter().find_map(|new| defaults::namesake_note(&before, &new.job)));
-    let command = Command::SubmitAll { jobs: jobs.clone(), again, force };
-    cx.propose_jobs(command, &documents).await?;
+    let alone = rerun && jobs.iter().all(|job| job.origin.is_none());
+    let command = Command::Submit(Submissions { jobs: jobs.clone(), again, force, alone });
+    let (stored, any_changed) = cx.propose_jobs(command, &documents).await?;
     let now = cx.ledger();
     let submitted = |job: &JobKey, document: &JobDocument| {
         let record = now.jobs.get(job);
-        let was = before.jobs.get(job).filter(|was| record.is_some_and(|now| now.uid == was.uid));
-        let version = record.map_or(0, |now| now.version.number);
-        let changed = was.map(|was| was.revision) != record.map(|now| now.revision);
+        // The ledger's response about a single job stays correct after a retry, or after a later change.
+        let stored = stored.or(record.map(|now| (now.uid, now.version)));
+        let uid = stored.map(|(uid, _)| uid);
+        let version = stored.map_or(0, |(_, version)| version.number);
+        let earlier = before.jobs.get(job).filter(|earlier| Some(earlier.uid) == uid);
+        let was = earlier.map(|earlier| earlier.version.number);
+        let changed = match jobs.len() {
+            1 => any_changed,
+            _ => earlier.map(|earlier| earlier.revision) != record.map(|now| now.revision),
+        };
         if changed {
+            let what = match was {
+                Some(was) if was == version => "changed its settings".to_owned(),
+                Some(was) => format!("changed it from version {was} to {version}"),
+                None => "created it".to_owned(),
+            };
             let by = cx.stamp.principal.name();
             let others = if jobs.len() > 1 { " together with other jobs" } else { "" };
-            let text = format!("{by} submitted version {version}{others}{remark}");
-            record_submission(cx, job, document, text);
+            record_submission(cx, job, document, format!("{by} {what}{others}{remark}"));
         }
         Submitted {
             name: job.name.clone(),
             owner: job.owner.clone(),
-            uid: record.map(|now| now.uid),
+            uid,
             version,
-            was: was.map(|was| was.version.number),
+            was,
             changed,
             chosen_ports: chosen_ports(cx, job),
             notes: Vec::new(),

@@ -81,10 +81,7 @@ pub(crate) async fn drain(
     deadline_ms: Option<u64>,
 ) -> Decided<Drained> {
     let id = find_node(&cx.ledger(), node)?;
-    let command = match deadline_ms {
-        Some(within_ms) if on && !leaves => Command::DrainWithin { node: id, within_ms },
-        _ => Command::Drain { node: id, on, leaves },
-    };
+    let command = Command::Drain { node: id, on, leaves, within_ms: deadline_ms.filter(|_| on && !leaves) };
     let remark = cx.remark();
     // Read the tasks first, because some will have moved by the time the proposal returns.
     let tasks = if on { tasks_on(cx.placer, id).await } else { Vec::new() };
@@ -184,7 +181,7 @@ async fn take_vote(cx: &Context<'_>, node: NodeId) -> Result<(), ForwardError> {
     let stays = |voter: &&NodeId| **voter != node && cell.state().roster.contains_key(voter);
     let is_needed =
         node == cell.me() || voters.intersection(&alive).filter(stays).count() * 2 <= voters.len();
-    let leave = Command::Drain { node, on: true, leaves: true };
+    let leave = Command::Drain { node, on: true, leaves: true, within_ms: None };
     if is_needed {
         check_leave(&cell.state(), node, &alive)?;
         give_up_vote(cx, node, leave).await

@@ -123,11 +123,7 @@ pub async fn answer(workers: &Workers, from: NodeId, request: WorkerRequest) -> 
             return Ok(PeerResponse::Credentials(workers.images.credentials_for(from)));
         }
         WorkerRequest::Drain if is_draining => return Ok(PeerResponse::Done),
-        WorkerRequest::Drain => (
-            Command::Drain { node: from, on: true, leaves: false },
-            "drain",
-            "drains itself in order to leave",
-        ),
+        WorkerRequest::Drain => (Command::drain(from, true), "drain", "drains itself in order to leave"),
         WorkerRequest::Remove if ledger.removed.contains(&from) => return Ok(PeerResponse::Done),
         WorkerRequest::Remove if !is_draining => {
             return Err(Refusal::new(ErrorCode::Conflict, "its drain was ended", None));

@@ -9,7 +9,7 @@ use model::{error::Refusal, ids::Principal};
 
 /// The verbs that name no single job. The ledger checks their jobs and secrets against the token's stack.
 const CHECKED_BY_LEDGER: [Verb; 5] = [
-    calls::Run::VERB,
+    calls::RunAll::VERB,
     calls::DiffJobs::VERB,
     calls::Start::VERB,
     calls::SetSecret::VERB,

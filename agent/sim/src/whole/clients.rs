@@ -39,7 +39,7 @@ fn random_command(submits: bool, nodes: &[NodeId]) -> Command {
         7 => Command::Restart { job, index },
         8 if chance(500) => {
             let node = nodes[random_in(0..nodes.len() as u64) as usize];
-            Command::Drain { node, on: chance(500), leaves: false }
+            Command::drain(node, chance(500))
         }
         _ => Command::Stop { job, index },
     }
@@ -83,7 +83,10 @@ fn update_settings() -> Value {
 
 fn submit(job: JobKey, kind: &str, count: u32, defective: bool) -> Command {
     let Submission { job, document, images, expect, .. } = submission(job, kind, count, defective);
-    Command::Submit { job, document, images, expect, again: chance(300), force: false }
+    Command::Submit(ledger::Submissions {
+        again: chance(300),
+        ..ledger::Submissions::one(job, document, images, expect)
+    })
 }
 
 /// Builds a random submission. If `defective` is set, a service's program fails on every machine.
@@ -124,7 +127,8 @@ fn submission(job: JobKey, kind: &str, count: u32, defective: bool) -> Submissio
 
 /// Gives some jobs large tasks and another priority, so that they preempt or are preempted.
 fn contending(mut command: Command) -> Command {
-    if let Command::Submit { document, .. } = &mut command
+    if let Command::Submit(new) = &mut command
+        && let [Submission { document, .. }] = &mut new.jobs[..]
         && document["band"] == "batch"
         && chance(300)
     {
@@ -145,7 +149,7 @@ fn submit_several(defective: bool) -> Command {
     });
     let [mut one, other] = jobs;
     one.document["after"] = json!([other.job.name]);
-    Command::SubmitAll { jobs: vec![one, other], again: chance(300), force: false }
+    Command::Submit(ledger::Submissions { jobs: vec![one, other], again: chance(300), ..Default::default() })
 }
 
 /// Picks a node to receive the request. Returns that node and the leader that it would forward the request
@@ -165,13 +169,15 @@ fn choose_command(world: &mut World, submits: bool, nodes: &[NodeId]) -> Command
         _ if world.disabled_rule.is_some() => random_command(submits, nodes),
         _ => sometimes_strict(contending(random_command(submits, nodes))),
     };
-    if let Command::Submit { job, document, .. } = &mut command
+    if let Command::Submit(new) = &mut command
+        && let [Submission { job, document, .. }] = &mut new.jobs[..]
         && world.history.has_passed(job)
         && chance(50)
     {
         document["task"]["env"]["DEFECT"] = json!("takes_machine_down");
         world.awaits_losses = true;
-    } else if let Command::Submit { job, document, .. } = &mut command
+    } else if let Command::Submit(new) = &mut command
+        && let [Submission { job, document, .. }] = &mut new.jobs[..]
         && world.history.has_passed(job)
         && chance(60)
         && let Some(changed) = world.history.with_too_little_memory(job)

@@ -35,7 +35,7 @@ impl History {
         let images = newest.images.clone();
         let job = job.clone();
         let expect = Expect::Any;
-        Some(Command::Submit { job, document, images, expect, again: false, force: false })
+        Some(Command::submit(job, document, images, expect))
     }
 
     /// Returns a service's current document with a memory limit below its program's usage. This change is
@@ -99,9 +99,7 @@ fn apply(before: &Ledger, entry: &Entry, without: Option<Rule>) -> Ledger {
     let mut after = before.clone();
     let mut entry = entry.clone();
     match (without, &mut entry.command) {
-        (Some(Rule::TakenBack), Command::Submit { again, .. } | Command::SubmitAll { again, .. }) => {
-            *again = true;
-        }
+        (Some(Rule::TakenBack), Command::Submit(new)) => new.again = true,
         // Roll back one index at a time.
         (Some(Rule::BackAtOnce), Command::StepUpdate { uid, step, .. })
             if matches!(step, UpdateStep::GoBack { .. }) =>

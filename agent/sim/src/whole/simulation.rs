@@ -320,7 +320,7 @@ impl Simulation {
     /// Ends the drain of all nodes.
     pub(super) async fn undrain(&mut self) {
         for node in self.ids() {
-            self.propose_until_acknowledged(Command::Drain { node, on: false, leaves: false }).await;
+            self.propose_until_acknowledged(Command::drain(node, false)).await;
         }
     }
 

@@ -168,5 +168,6 @@ async fn submission(context: &Context, edit: Edit) -> Result<calls::RunAll, Refu
         owner: Some(edit.owner),
         again: false,
         force: false,
+        rerun: false,
     })
 }

@@ -22,7 +22,7 @@ use crate::{
     answer::{Log, LogPart},
     error::invalid,
     input::JobText,
-    route::{Assembled, Context, Document, Plan, Route, route},
+    route::{Assembled, Context, Document, OneJob, Plan, Route, route},
 };
 
 async fn select_jobs(context: &Context, selector: &str) -> Result<List<JobSummary>, Refusal> {
@@ -109,11 +109,13 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/restart", "Restarts a task", () -> Changed,
             |c| calls::Restart { job: c.job()?, index: Some(c.path("index")?) })
         .with_whatif(),
-        route!(POST "/v1/jobs/{owner}/{name}/start", "Starts a stopped job", () -> Changed,
-            |c| calls::Start { job: c.job()?, index: None })
+        route!(POST "/v1/jobs/{owner}/{name}/start", "Starts a stopped job", () -> Changed, |c| {
+            let job = c.job()?;
+            OneJob(calls::StartAll { names: vec![job.name], owner: job.owner })
+        })
         .for_page(),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/start", "Starts a stopped task", () -> Changed,
-            |c| calls::Start { job: c.job()?, index: Some(c.path("index")?) })
+            |c| calls::Start { job: c.job()?, index: c.path("index")? })
         .for_page(),
         route!(POST "/v1/jobs/start", "Starts several stopped jobs in the order of their dependencies", (
             names: Vec<String>,

@@ -20,7 +20,7 @@ use serde_json::{Map, Number, Value, json};
 
 use crate::{
     input::JobFile,
-    route::{Context, IntoPlan, Plan, Route, route},
+    route::{Context, IntoPlan, OneJob, Plan, Route, route},
 };
 
 /// An amount as written in a job file, such as `0.5` or `"64MiB"`.
@@ -45,14 +45,15 @@ pub(super) fn routes() -> Vec<Route> {
             force: bool = false,
         ) -> Submitted, |c| {
             let document = document.into();
-            let keep_images = false;
             if c.dry_run {
-                let builds = Vec::new();
-                let call = calls::DiffJobs { documents: vec![document], owner, keep_images, builds };
-                return Ok(Plan::call(call));
+                return Ok(Plan::call(calls::RunAll::one(document, owner, None).into_diff()));
             }
-            let read = if create || read.is_some() { read } else { version(c, &owner, &document).await? };
-            calls::Run { document, owner, create, read, keep_images, keep_origin: false, again, force }
+            let read = match read {
+                _ if create => None,
+                None => version(c, &owner, &document).await?,
+                read => read,
+            };
+            OneJob(calls::RunAll { again, force, ..calls::RunAll::one(document, owner, read) })
         })
         .dry_run::<Diff>(),
         route!(POST "/v1/jobs/apply", "Creates or updates several jobs, or none of them", (
@@ -68,7 +69,7 @@ pub(super) fn routes() -> Vec<Route> {
             for document in documents {
                 jobs.push(RunJob { read: version(c, &owner, &document).await?, document, origin: None });
             }
-            calls::RunAll { jobs, owner, keep_images: false, keep_origin: false, again, force }
+            calls::RunAll { jobs, owner, keep_images: false, keep_origin: false, again, force, rerun: false }
         })
         .dry_run::<Diff>(),
         route!(POST "/v1/jobs/{owner}/{name}/set", "Changes individual values of a job", (
@@ -121,10 +122,7 @@ async fn preview_scale(context: &Context, count: u32) -> Result<Plan, Refusal> {
     if !has_range {
         return Ok(patched.into_plan());
     }
-    let calls::Run { document, owner, keep_images, .. } = patched.call;
-    let mut diff = context
-        .ask(calls::DiffJobs { documents: vec![document], owner, keep_images, builds: Vec::new() })
-        .await?;
+    let mut diff = context.ask(patched.call.into_diff()).await?;
     for job in &mut diff.jobs {
         job.to = job.from;
         job.changed = format!("count {before} → pinned at {count}");
@@ -154,10 +152,8 @@ async fn set(
     }
     // Keep the pinned digests where possible, because a tag may now point to a different image.
     let keep_images = !names_image && old.is_some_and(|old| new.images().is_subset(&old.images()));
-    let owner = job.owner;
-    let read = read.or(there.read);
-    let call =
-        calls::Run { document, owner, create: false, read, keep_images, keep_origin: true, again, force };
+    let one = calls::RunAll::one(document, job.owner, read.or(there.read));
+    let call = calls::RunAll { keep_images, keep_origin: true, again, force, ..one };
     Ok(Patched { call, dry_run: context.dry_run })
 }
 
@@ -166,16 +162,12 @@ struct Patch(Value);
 
 /// The submission of a patched job.
 struct Patched {
-    call: calls::Run,
+    call: calls::RunAll,
     dry_run: bool,
 }
 
 impl IntoPlan<Submitted> for Patched {
     fn into_plan(self) -> Plan {
-        if !self.dry_run {
-            return Plan::call(self.call);
-        }
-        let calls::Run { document, owner, keep_images, .. } = self.call;
-        Plan::call(calls::DiffJobs { documents: vec![document], owner, keep_images, builds: Vec::new() })
+        if self.dry_run { Plan::call(self.call.into_diff()) } else { OneJob(self.call).into_plan() }
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     },
     documents::{
         List,
-        change::{Changed, StartedAll, Submitted, SubmittedAll},
+        change::{Changed, StartedAll, SubmittedAll},
         diff::Diff,
         domains::DomainRoute,
         job::{HistoryItem, JobDetails, JobSummary},
@@ -119,37 +119,7 @@ calls! {
         action: |call, action| action.on(&call.job, None),
     }
 
-    /// Creates or changes a job.
-    pub struct Run {
-        document: JobDocument,
-        /// Defaults to the caller.
-        owner: Option<String> [MAX_NAME],
-        /// Fails if the job exists.
-        create: bool,
-        /// The version that the client has read. `None` if the job did not exist or was stopped.
-        read: Option<ReadVersion>,
-        /// Image names keep the digests that they have in the current version.
-        #[serde(default)]
-        keep_images: bool,
-        /// The job still belongs to the configuration that its current version came from.
-        #[serde(default)]
-        keep_origin: bool,
-        /// Also accepts a version that was rolled back before.
-        #[serde(default)]
-        again: bool,
-        /// Also accepts the change if another job needs something that it removes.
-        #[serde(default)]
-        force: bool,
-    } -> Submitted {
-        route: Change,
-        verb: Verb::new("run", Need::Change, Audited::AtEnd),
-        other_verbs: [Verb::FILE_IMAGE],
-        action: |call, action| action.submitting(&call.owner, [&call.document]),
-        events: ["submitted"],
-        images: |call| NamedImages::OfJobs(vec![&call.document]),
-    }
-
-    /// Creates or changes several jobs atomically.
+    /// Creates or changes jobs atomically.
     pub struct RunAll {
         jobs: Vec<RunJob> [MAX_JOBS],
         /// Image names keep the digests that they have in each job's current version.
@@ -166,9 +136,13 @@ calls! {
         /// Also accepts the change if another job needs something that it removes.
         #[serde(default)]
         force: bool,
+        /// Runs the job again even if it has succeeded and is unchanged. Ignored for several jobs, and for a job
+        /// with an origin.
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        rerun: bool,
     } -> SubmittedAll {
         route: Change,
-        verb: Run::VERB,
+        verb: Verb::new("run", Need::Change, Audited::AtEnd),
         other_verbs: [Verb::FILE_IMAGE],
         action: |call, action| action.submitting(&call.owner, call.jobs.iter().map(|job| &job.document)),
         events: ["submitted"],
@@ -190,18 +164,18 @@ calls! {
         dry_run: |call| WhatIfCall::Job { job: call.job.clone(), verb: JobVerb::Stop { index: call.index } },
     }
 
-    /// Starts a stopped job from its stored definition, or a task that was stopped by its index.
+    /// Starts a task that was stopped by its index.
     pub struct Start {
         job: JobName,
-        index: Option<u32>,
+        index: u32,
     } -> Changed {
         route: Change,
         verb: Verb::new("start", Need::Change, Audited::AtEnd),
-        action: |call, action| action.on(&call.job, call.index),
+        action: |call, action| action.on(&call.job, Some(call.index)),
         events: ["start_requested"],
     }
 
-    /// Starts several stopped jobs atomically. Jobs that are not stopped stay as they are.
+    /// Starts stopped jobs atomically, from their stored definitions. Jobs that are not stopped stay as they are.
     pub struct StartAll {
         names: Vec<String> [JOB_NAMES],
         /// Defaults to the caller.
@@ -209,7 +183,10 @@ calls! {
     } -> StartedAll {
         route: Change,
         verb: Start::VERB,
-        action: |call, action| action.on_each(&call.owner, &call.names),
+        action: |call, action| match &call.names[..] {
+            [name] => action.on(&JobName { owner: call.owner.clone(), name: name.clone() }, None),
+            names => action.on_each(&call.owner, names),
+        },
         events: ["start_requested"],
     }
 
@@ -294,10 +271,33 @@ calls! {
     }
 }
 
-/// One job of a [`RunAll`]. The fields are those of [`Run`].
+impl RunAll {
+    /// Submits one job on its own. `read` is as in [`RunJob`].
+    pub fn one(document: JobDocument, owner: Option<String>, read: Option<ReadVersion>) -> RunAll {
+        let jobs = vec![RunJob { document, read, origin: None }];
+        RunAll {
+            jobs,
+            keep_images: false,
+            keep_origin: false,
+            owner,
+            again: false,
+            force: false,
+            rerun: true,
+        }
+    }
+
+    /// The call that shows what this submission would change.
+    pub fn into_diff(self) -> DiffJobs {
+        let documents = self.jobs.into_iter().map(|job| job.document).collect();
+        DiffJobs { documents, owner: self.owner, keep_images: self.keep_images, builds: Vec::new() }
+    }
+}
+
+/// One job of a [`RunAll`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RunJob {
     pub document: JobDocument,
+    /// The version that the client has read. With `None`, the call fails if the job exists and has not ended.
     pub read: Option<ReadVersion>,
     /// The configuration that the document was rendered from.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -36,6 +36,13 @@ pub struct SubmittedAll {
     pub notes: Vec<String>,
 }
 
+impl SubmittedAll {
+    /// Returns the result of the only job, with the notes of the submission.
+    pub fn into_only_job(self) -> Submitted {
+        Submitted { notes: self.notes, ..self.jobs.into_iter().next().unwrap_or_default() }
+    }
+}
+
 /// The output of `covey stop`, `restart` and `scale`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

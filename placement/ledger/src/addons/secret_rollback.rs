@@ -8,7 +8,8 @@ use model::ids::{JobKey, Uid, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Command, Expect, Ledger, Sealed, SecretKey, SecretRecord, Submission, UpdateStep, context::Context,
+    Command, Expect, Ledger, Sealed, SecretKey, SecretRecord, Submission, Submissions, UpdateStep,
+    context::Context,
 };
 
 /// Maximum number of earlier values per secret.
@@ -68,10 +69,12 @@ impl Ledger {
     pub(crate) fn follow_versions_with_secrets(&mut self, at: &Context<'_>, command: &Command) {
         let job = match command {
             _ if self.secrets.is_empty() => None,
-            Command::Submit { job, .. } | Command::ControlUpdate { job, .. } => Some(job),
-            Command::SubmitAll { jobs, .. } => {
-                jobs.iter().for_each(|submission| self.relink_secrets(submission));
-                self.link_secrets(at, jobs);
+            Command::ControlUpdate { job, .. } => Some(job),
+            Command::Submit(Submissions { jobs, alone, .. }) => {
+                if !alone {
+                    jobs.iter().for_each(|submission| self.relink_secrets(submission));
+                    self.link_secrets(at, jobs);
+                }
                 jobs.first().map(|first| &first.job)
             }
             Command::StepUpdate { uid, step: UpdateStep::GoBack { .. }, .. } => {

@@ -125,29 +125,28 @@ impl Ledger {
     }
 
     /// Starts or ends a drain. With `leaves` the node also gives up its vote.
-    pub fn drain(&mut self, node: NodeId, on: bool, leaves: bool) -> Result<Answer, Rejection> {
+    pub(crate) fn drain(
+        &mut self,
+        at: &Context<'_>,
+        node: NodeId,
+        on: bool,
+        leaves: bool,
+        within_ms: Option<u64>,
+    ) -> Result<Answer, Rejection> {
+        if within_ms.is_some_and(|ms| ms > MAX_DRAIN_MS) {
+            return Err(RosterReason::DeadlineTooFar.into());
+        }
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
+        if let Some(within_ms) = within_ms {
+            member.draining = true;
+            member.drain_deadline_ms = Some(at.ms.saturating_add(within_ms));
+            return Ok(CHANGED);
+        }
         let before = (member.draining, member.leaving);
         member.draining = on;
         member.leaving = on && leaves;
         member.drain_deadline_ms.take_if(|_| !on);
         Ok(Answer::done(before != (member.draining, member.leaving)))
-    }
-
-    /// Starts a drain if there is none, and sets its deadline.
-    pub(crate) fn drain_within(
-        &mut self,
-        at: &Context<'_>,
-        node: NodeId,
-        within_ms: u64,
-    ) -> Result<Answer, Rejection> {
-        if within_ms > MAX_DRAIN_MS {
-            return Err(RosterReason::DeadlineTooFar.into());
-        }
-        let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
-        member.draining = true;
-        member.drain_deadline_ms = Some(at.ms.saturating_add(within_ms));
-        Ok(CHANGED)
     }
 
     /// Sets labels, and removes those without a value.

@@ -1,4 +1,4 @@
-//! Submits several jobs atomically. They start in the order that `after` defines, and jobs that `after`
+//! Submits jobs atomically. They start in the order that `after` defines, and jobs that `after`
 //! connects roll back together (PROTOCOL joint-rollback).
 
 use std::{
@@ -20,14 +20,54 @@ use serde_json::Value;
 
 use crate::{
     Answer, Expect, JobRecord, Ledger, Origin, Rejection, UpdateCause, UpdateState, context::Context,
-    wording::excerpt,
+    entry_format::StoredSubmissions, level::LEVEL_2_1, wording::excerpt,
 };
 
-/// One of several jobs that are submitted together. The fields are those of `Command::Submit`.
+/// The jobs that one entry creates or changes. Either all of them are accepted, or none.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(try_from = "StoredSubmissions")]
+pub struct Submissions {
+    pub jobs: Vec<Submission>,
+    /// Accept a version even if it was rolled back before.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub again: bool,
+    /// Accept a version even if it drops a contract that another job needs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+    /// The only job is submitted on its own, not as a part of a configuration. It runs again even if it has
+    /// succeeded, and neither an origin nor new values of secrets are recorded with it.
+    #[serde(skip)]
+    pub alone: bool,
+}
+
+impl Submissions {
+    /// One job on its own.
+    pub fn one(
+        job: JobKey,
+        document: Value,
+        images: BTreeMap<String, String>,
+        expect: Expect,
+    ) -> Submissions {
+        let jobs = vec![Submission { job, document, images, expect, origin: None }];
+        Submissions { jobs, alone: true, ..Submissions::default() }
+    }
+
+    pub(crate) fn job_on_its_own(&self) -> Option<&Submission> {
+        self.jobs.first().filter(|_| self.alone && self.jobs.len() == 1)
+    }
+
+    pub(crate) fn documents(&self) -> Vec<(&JobKey, &Value)> {
+        self.jobs.iter().map(|new| (&new.job, &new.document)).collect()
+    }
+}
+
+/// A new job, or a change of a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Submission {
     pub job: JobKey,
+    /// The document as submitted, including unknown keys.
     pub document: Value,
+    /// The digest of each image at submission: reference → digest.
     pub images: BTreeMap<String, String>,
     pub expect: Expect,
     /// The configuration that the document was rendered from.
@@ -50,48 +90,61 @@ impl Ledger {
         self.check_published(jobs)
     }
 
-    pub(crate) fn submit_all(
-        &mut self,
-        at: &Context<'_>,
-        jobs: &[Submission],
-        again: bool,
-    ) -> Result<Answer, Rejection> {
-        let names: BTreeSet<&JobKey> = jobs.iter().map(|submission| &submission.job).collect();
-        if names.len() < jobs.len() {
+    pub(crate) fn submit_all(&mut self, at: &Context<'_>, new: &Submissions) -> Result<Answer, Rejection> {
+        let documents = new.documents();
+        self.check_against_others(&documents, new.force)?;
+        self.check_allowed(&documents)?;
+        self.check_volume_sizes(&documents)?;
+        self.check_mirrors(&documents)?;
+        // A submission can also roll back other jobs.
+        let jobs_before = self.jobs.clone();
+        let address_before = self.last_service_address;
+        self.submit_each(at, new).inspect_err(|_| {
+            self.jobs = jobs_before;
+            // Voters of covey 2.0.0 use up the address of a rejected job that was submitted on its own.
+            if !new.alone || self.level >= LEVEL_2_1 {
+                self.last_service_address = address_before;
+            }
+        })
+    }
+
+    /// Stores the jobs. After an error, the caller must restore the previous ones.
+    fn submit_each(&mut self, at: &Context<'_>, new: &Submissions) -> Result<Answer, Rejection> {
+        let names: BTreeSet<&JobKey> = new.jobs.iter().map(|submission| &submission.job).collect();
+        if names.len() < new.jobs.len() {
             return Err(SubmissionReason::SameJobTwice.into());
         }
-        let before = self.jobs.clone();
-        let address = self.last_service_address;
         let mut changed = false;
-        for (part, Submission { job, document, images, expect, origin }) in (0..).zip(jobs) {
+        for (part, Submission { job, document, images, expect, origin }) in (0..).zip(&new.jobs) {
             let at = &Context { part, ..*at };
             let document = &at.document(document);
             // A migration that has succeeded must not run again just because the jobs submitted with it
             // changed.
-            let done = self.jobs.get(job).is_some_and(|record| {
+            let is_done = |record: &Arc<JobRecord>| {
                 record.is_finished() && record.all_succeeded() && record.is_made_of(document, images)
-            });
-            if done {
+            };
+            if !new.alone && self.jobs.get(job).is_some_and(is_done) {
                 continue;
             }
-            match self.submit(at, job, document, images, expect, again) {
-                Ok(Answer::Done { changed: news, .. }) => changed |= news,
-                Ok(Answer::Refused(cause)) | Err(cause) => {
-                    self.jobs = before;
-                    self.last_service_address = address;
-                    return Err(SubmissionReason::Job { name: excerpt(&job.name), cause }.into());
-                }
+            match self.submit(at, job, document, images, expect, new.again) {
+                Ok(answer) => changed |= matches!(answer, Answer::Done { changed: true, .. }),
+                Err(cause) if new.alone => return Err(cause),
+                Err(cause) => return Err(SubmissionReason::Job { name: excerpt(&job.name), cause }.into()),
             }
-            if let Some(record) = self.jobs.get_mut(job) {
+            if !new.alone
+                && let Some(record) = self.jobs.get_mut(job)
+            {
                 // Even an unchanged job now belongs to the file that describes it.
                 Arc::make_mut(record).set_origin(origin.as_ref());
             }
         }
-        self.join_updates(at, &names);
-        self.check_order(jobs.iter().map(|submission| &submission.job))
-            .inspect_err(|_| (self.jobs, self.last_service_address) = (before, address))?;
-        self.choose_ports(names);
-        Ok(Answer::done(changed))
+        if changed || !new.alone {
+            self.join_updates(at, &names);
+            self.check_order(new.jobs.iter().map(|submission| &submission.job))?;
+            self.choose_ports(names);
+        }
+        let record = new.job_on_its_own().and_then(|submission| self.jobs.get(&submission.job));
+        Ok(record.map_or(Answer::done(changed), |record| record.answer(changed)))
     }
 
     /// Groups the updates of jobs that `after` connects, so that they roll back together.

@@ -61,7 +61,7 @@ fn an_update_passes_all_its_stages() {
     let images = [("hello:1".into(), DIGEST.into())].into();
     let job = job("me", "web");
     let expect = Expect::Any;
-    cell.apply(Command::Submit { job, document, images, expect, again: false, force: false }).unwrap();
+    cell.apply(Command::submit(job, document, images, expect)).unwrap();
     cell.settle(&|| true, |plan| assert!(plan.stops.len() <= 1)).unwrap();
     let copies = cell.view.nodes.values().flat_map(|node| node.tasks.values());
     assert_eq!(copies.map(|copy| copy.version.number).collect::<Vec<_>>(), [2, 2, 2]);

@@ -144,14 +144,7 @@ fn set<'a>(world: &mut World, values: impl Iterator<Item = (&'a str, &'a str)>) 
             }
         }
     }
-    let submit = Command::Submit {
-        job: job("me", "web"),
-        document,
-        images,
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    };
+    let submit = Command::submit(job("me", "web"), document, images, Expect::Any);
     matches!(world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, 0, submit)), Answer::Done { .. })
         .then_some(())
 }

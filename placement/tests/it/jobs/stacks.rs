@@ -33,7 +33,7 @@ fn submit(ledger: &mut Ledger, jobs: &[(&str, &str)]) -> String {
         expect: Expect::Any,
         origin: None,
     };
-    apply(ledger, Command::SubmitAll { jobs: jobs.iter().map(new).collect(), again: false, force: false })
+    apply(ledger, Command::submit_all(jobs.iter().map(new).collect()))
 }
 
 #[test]
@@ -59,14 +59,12 @@ fn nobody_publishes_the_host_port_of_another_owner() {
     let ledger = &mut run.ledger;
     assert_eq!(submit(ledger, &[("bob/first", "6379:80")]), "");
     let task = json!({"image": "hello:1", "network": "host", "ports": ["pg=5432", "redis=6379"]});
-    let on_host = Command::Submit {
-        job: key("ann/db"),
-        document: json!({"name": "db", "task": task}),
-        images: [("hello:1".into(), "sha256:1".into())].into(),
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    };
+    let on_host = Command::submit(
+        key("ann/db"),
+        json!({"name": "db", "task": task}),
+        [("hello:1".into(), "sha256:1".into())].into(),
+        Expect::Any,
+    );
     assert_eq!(apply(ledger, on_host), "");
     assert!(submit(ledger, &[("eve/grab", "5432:80")]).ends_with("job ann/db has it"));
     assert_eq!(submit(ledger, &[("bob/first", "6379:81")]), "");

@@ -34,8 +34,7 @@ impl Cell {
         let job = job("me", name);
         let document = document(name, keys);
         let images = [("hello:1".into(), DIGEST.into())].into();
-        let submit =
-            Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false };
+        let submit = Command::submit(job, document, images, Expect::Any);
         self.0.apply(submit).map_err(|refusal| refusal.message)
     }
 
@@ -56,9 +55,7 @@ impl Cell {
     }
 
     fn drain(&mut self, nodes: &[u64], on: bool) {
-        nodes
-            .iter()
-            .for_each(|id| self.0.apply(Command::Drain { node: NodeId(*id), on, leaves: false }).unwrap());
+        nodes.iter().for_each(|id| self.0.apply(Command::drain(NodeId(*id), on)).unwrap());
     }
 
     fn rebalance(&mut self) -> Vec<usize> {

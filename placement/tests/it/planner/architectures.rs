@@ -21,14 +21,7 @@ fn mixed() -> World {
 fn submission(name: &str, image: &str, keys: Value) -> Command {
     let document = document(name, keys);
     let images = [("hello:1".into(), image.into())].into();
-    Command::Submit {
-        job: job("me", name),
-        document,
-        images,
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    }
+    Command::submit(job("me", name), document, images, Expect::Any)
 }
 
 /// Submits `web`, and returns its nodes once the cell is at rest.

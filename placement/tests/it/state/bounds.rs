@@ -51,14 +51,7 @@ fn what_a_refusal_quotes_is_cut() {
     let mut run = Run::default();
     run.line("found lab");
     let document: Map<String, Value> = [("ü".repeat(50_000), json!(1))].into_iter().collect();
-    let command = Command::Submit {
-        job: key("ann/web"),
-        document: document.into(),
-        images: [].into(),
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    };
+    let command = Command::submit(key("ann/web"), document.into(), [].into(), Expect::Any);
     let answer = run.ledger.apply(2, &Entry::new(None, 0, command));
     let Answer::Refused(refusal) = answer else { panic!("{answer:?}") };
     assert!(serde_json::to_string(&refusal).unwrap().len() < 1_400);

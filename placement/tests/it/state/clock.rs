@@ -40,8 +40,8 @@ fn token(digit: &str) -> Command {
 
 fn run(owner: &str, name: &str, keys: Value) -> Command {
     let mut command = super::identity::run(owner, name, keys);
-    if let Command::Submit { images, .. } = &mut command {
-        images.insert("hello:1".into(), "sha256:00".into());
+    if let Command::Submit(new) = &mut command {
+        new.jobs[0].images.insert("hello:1".into(), "sha256:00".into());
     }
     command
 }

@@ -47,10 +47,12 @@ fn submit(ledger: &mut Ledger, jobs: &[(&str, Value)]) -> String {
     let again = false;
     let force = false;
     let command = match <[_; 1]>::try_from(jobs) {
-        Ok([Submission { job, document, images, expect, .. }]) => {
-            Command::Submit { job, document, images, expect, again, force }
-        }
-        Err(jobs) => Command::SubmitAll { jobs, again, force },
+        Ok([Submission { job, document, images, expect, .. }]) => Command::Submit(ledger::Submissions {
+            again,
+            force,
+            ..ledger::Submissions::one(job, document, images, expect)
+        }),
+        Err(jobs) => Command::Submit(ledger::Submissions { jobs, again, force, ..Default::default() }),
     };
     apply(ledger, command)
 }
@@ -111,10 +113,7 @@ fn no_job_publishes_a_port_of_the_proxy() {
             json!({"name": "own", "publish": ["443:80"], "task": {"image": "hello:1", "ports": ["http"]}});
         let job = key("bob/own");
         let images = [("hello:1".into(), "sha256:1".into())].into();
-        apply(
-            ledger,
-            Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false },
-        )
+        apply(ledger, Command::submit(job, document, images, Expect::Any))
     };
     let first = &mut cell();
     let second = &mut cell();
@@ -220,7 +219,14 @@ fn moving_ports(name: &str, old: Value, new: Value) -> Ledger {
         let again = false;
         let force = false;
         assert_eq!(
-            apply(&mut ledger, Command::Submit { job: job.clone(), document, images, expect, again, force }),
+            apply(
+                &mut ledger,
+                Command::Submit(ledger::Submissions {
+                    again,
+                    force,
+                    ..ledger::Submissions::one(job.clone(), document, images, expect)
+                })
+            ),
             ""
         );
         let uid = ledger.jobs[&job].uid;

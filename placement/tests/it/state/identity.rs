@@ -56,7 +56,7 @@ pub(super) fn run(owner: &str, name: &str, keys: Value) -> Command {
     let job = job(owner, name);
     let document = document(name, keys);
     let images = Default::default();
-    Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
+    Command::submit(job, document, images, Expect::Any)
 }
 
 /// Returns `yes` if the command is authorized, and the error message otherwise.

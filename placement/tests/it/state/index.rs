@@ -57,7 +57,7 @@ fn submit(name: &str, mut keys: Value) -> Command {
     let job = job("ann", name);
     let document = document(name, keys);
     let images = [("hello:1".to_string(), "sha256:00".to_string())].into();
-    Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
+    Command::submit(job, document, images, Expect::Any)
 }
 
 fn apply(ledger: &mut Ledger, command: Command) -> Answer {

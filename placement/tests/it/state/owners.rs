@@ -31,7 +31,7 @@ fn submit(name: &str, keys: Value) -> Command {
         expect: Expect::Any,
         origin: None,
     };
-    Command::SubmitAll { jobs: vec![new], again: false, force: false }
+    Command::submit_all(vec![new])
 }
 
 fn stop(name: &str) -> Command {

@@ -51,14 +51,7 @@ fn command() -> impl Strategy<Value = Command> {
         (Just(job), document, option::weighted(0.9, select(vec!["sha256:01", "sha256:02"])), expect())
             .prop_map(|(job, document, digest, expect)| {
                 let images = digest.map(|digest| ("hello:1".to_string(), digest.to_string()));
-                Command::Submit {
-                    job,
-                    document,
-                    images: images.into_iter().collect(),
-                    expect,
-                    again: false,
-                    force: false,
-                }
+                Command::submit(job, document, images.into_iter().collect(), expect)
             })
     });
     let completion =
@@ -85,7 +78,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (50..200u64).prop_map(|ms| Command::Set { domains: Default::default(), lost_after_ms: Some(ms), node_loss: Default::default(), range: None, logs: Default::default() }),
         1 => node().prop_map(|node| Command::Remove { node, proof: None }),
         1 => (node(), any::<bool>(), any::<bool>())
-            .prop_map(|(node, on, leaves)| Command::Drain { node, on, leaves }),
+            .prop_map(|(node, on, leaves)| Command::Drain { node, on, leaves, within_ms: None }),
         6 => submit,
         2 => (job(), option::of(0..5u32)).prop_map(|(job, index)| Command::Stop { job, index }),
         1 => Just(Command::RaiseLevel { level: 2 }),

@@ -41,7 +41,7 @@ fn submit(world: &mut World, at_ms: u64, name: &str, keys: Value) -> Result<bool
     let images = [("hello:1".to_string(), "sha256:00".to_string())].into();
     let job = job("ann", name);
     let expect = Expect::Any;
-    apply(world, at_ms, Command::Submit { job, document, images, expect, again: false, force: false })
+    apply(world, at_ms, Command::submit(job, document, images, expect))
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn several_jobs_are_accepted_together_or_not_at_all() {
         expect: Expect::Any,
         origin: None,
     };
-    let both = Command::SubmitAll { jobs: vec![new("a"), new("b")], again: false, force: false };
+    let both = Command::submit_all(vec![new("a"), new("b")]);
     assert_eq!(apply(&mut world, 2_000, both).unwrap_err().code, ErrorCode::OverQuota);
     assert!(world.ledger.jobs.is_empty());
 }
@@ -237,7 +237,7 @@ fn submission(owner: &str, band: &str) -> Command {
     let document = document("web", json!({"band": band}));
     let job = job(owner, "web");
     let images = [("hello:1".to_string(), "sha256:00".to_string())].into();
-    Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
+    Command::submit(job, document, images, Expect::Any)
 }
 
 #[test]

@@ -36,14 +36,7 @@ fn cell(id: &str) -> Ledger {
 fn submission(name: &str, mut document: Value) -> Command {
     (document["name"], document["task"]["image"]) = (json!(name), json!("a"));
     let images = [("a".into(), "sha256:0".into())].into();
-    Command::Submit {
-        job: job("ann", name),
-        document,
-        images,
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    }
+    Command::submit(job("ann", name), document, images, Expect::Any)
 }
 
 fn succeed(ledger: &mut Ledger, name: &str) {
@@ -235,7 +228,7 @@ fn the_keys_of_backups_need_a_volume_and_make_no_new_version() {
         (with(json!({"keep": 0})), "keep"),
         (json!({"before_backup": ["sync"]}), "needs a named volume"),
     ] {
-        let Command::Submit { document, .. } = submission("db", document) else { unreachable!() };
+        let document = submission("db", document).documents()[0].1.clone();
         assert!(Job::from_submission(&document).unwrap_err().message.contains(why), "{document}");
     }
 }

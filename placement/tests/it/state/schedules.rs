@@ -30,17 +30,7 @@ fn submit(world: &mut World, name: &str, mut keys: Value) -> Result<(), String> 
     keys["kind"] = json!("batch");
     let document = document(name, keys);
     let images = [("hello:1".into(), DIGEST.into())].into();
-    apply(
-        world,
-        Command::Submit {
-            job: job("ann", name),
-            document,
-            images,
-            expect: Expect::Any,
-            again: false,
-            force: false,
-        },
-    )
+    apply(world, Command::submit(job("ann", name), document, images, Expect::Any))
 }
 
 /// A cell with the job `a`.

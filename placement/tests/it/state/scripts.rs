@@ -165,7 +165,7 @@ impl Run {
                 range: None,
                 logs: Default::default(),
             },
-            ["drain", id, on] => Command::Drain { node: node(id), on: *on == "on", leaves: false },
+            ["drain", id, on] => Command::drain(node(id), *on == "on"),
             ["remove", id] => Command::Remove { node: node(id), proof: None },
             ["label", id, labels @ ..] => {
                 let label = |word: &&str| match word.split_once('=') {
@@ -225,14 +225,7 @@ impl Run {
             .filter(|_| resolved)
             .map(|image| (image.clone(), digest.clone().unwrap_or(format!("sha256:{image}"))))
             .collect();
-        Command::Submit {
-            job,
-            document,
-            images,
-            expect: expect.unwrap_or(Expect::Any),
-            again: false,
-            force: false,
-        }
+        Command::submit(job, document, images, expect.unwrap_or(Expect::Any))
     }
 
     fn expect(&self, word: &str, job: &JobKey) -> Option<Expect> {

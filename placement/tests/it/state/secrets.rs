@@ -248,7 +248,14 @@ impl Stack {
             expect: Expect::Any,
             origin: None,
         };
-        apply(&mut self.0, Command::SubmitAll { jobs: vec![submission], again: true, force: false });
+        apply(
+            &mut self.0,
+            Command::Submit(ledger::Submissions {
+                jobs: vec![submission],
+                again: true,
+                ..Default::default()
+            }),
+        );
     }
 
     fn step(&mut self, step: UpdateStep) {

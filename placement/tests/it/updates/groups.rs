@@ -24,8 +24,7 @@ fn submit_all(world: &mut World, jobs: &[(&str, Value)]) -> Result<bool, Refusal
         expect: Expect::Any,
         origin: None,
     };
-    let command =
-        Command::SubmitAll { jobs: jobs.iter().map(submission).collect(), again: false, force: false };
+    let command = Command::submit_all(jobs.iter().map(submission).collect());
     match world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, 0, command)) {
         Answer::Done { changed, .. } => Ok(changed),
         Answer::Refused(rejection) => Err(rejection.refusal()),
@@ -45,18 +44,29 @@ fn start_all(world: &mut World, jobs: &[(&str, Value)]) {
 /// Submits one job, checks that it is rejected without changing any job, and returns the message.
 fn submit_rejected(world: &mut World, name: &str, keys: Value) -> String {
     let before = world.ledger.jobs.clone();
-    let submit = Command::Submit {
-        job: job("me", name),
-        document: document(name, keys),
-        images: [("hello:1".to_string(), DIGEST.to_string())].into(),
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    };
+    let submit = Command::submit(
+        job("me", name),
+        document(name, keys),
+        [("hello:1".to_string(), DIGEST.to_string())].into(),
+        Expect::Any,
+    );
     let answer = world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, 0, submit));
     let Answer::Refused(rejection) = answer else { panic!("the submission was accepted: {answer:?}") };
     assert_eq!(world.ledger.jobs, before);
     rejection.refusal().message
+}
+
+#[test]
+fn a_rejected_job_uses_up_no_service_address_once_the_upgrade_is_finished() {
+    // At level 1, the result must be that of a voter of 2.0.0.
+    for (level, used_up) in [(1, 1), (ledger::level::LEVEL_2_1, 0)] {
+        let mut world = World::new(&[("n1", 4, 4)]);
+        world.ledger.level = level;
+        submit_all(&mut world, &[("db", json!({}))]).unwrap();
+        let before = world.ledger.last_service_address;
+        submit_rejected(&mut world, "web", json!({"after": ["none"]}));
+        assert_eq!(world.ledger.last_service_address, before + used_up);
+    }
 }
 
 /// The newest version that tasks of a job have.

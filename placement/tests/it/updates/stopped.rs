@@ -15,7 +15,7 @@ fn start_command(world: &World) -> Command {
         expect: Expect::Stopped { uid: stopped.uid },
         origin: None,
     };
-    Command::SubmitAll { jobs: vec![submission], again: false, force: false }
+    Command::submit_all(vec![submission])
 }
 
 #[test]

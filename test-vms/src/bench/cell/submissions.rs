@@ -67,8 +67,8 @@ fn submission(kind: &Kind, number: usize) -> Value {
     let document = json!({
         "name": format!("job{number}"), "kind": "batch", "count": kind.tasks, "require": ["rack = none"], "task": task,
     });
-    let run = json!({"document": document, "owner": kind.owner, "create": true});
-    json!({"protocol": "covey/2", "id": format!("{}-{number}", kind.owner), "call": {"jobs": {"run": run}}})
+    let run = json!({"jobs": [{"document": document}], "owner": kind.owner, "rerun": true});
+    json!({"protocol": "covey/2", "id": format!("{}-{number}", kind.owner), "call": {"jobs": {"run_all": run}}})
 }
 
 /// Sends a request as length-prefixed JSON, and checks that it changed something.

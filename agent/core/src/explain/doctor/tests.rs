@@ -334,14 +334,12 @@ fn disks_that_could_be_shared_better_are_a_hint_that_comes_last() {
 #[test]
 fn oom_kills_are_reported_by_job() {
     let mut facts = well();
-    let submit = ledger::Command::Submit {
-        job: JobKey { owner: "ann".into(), name: "web".into() },
-        document: serde_json::json!({"name": "web", "task": {"image": "hello:1", "memory": "64MiB"}}),
-        images: [("hello:1".to_owned(), "sha256:00".to_owned())].into(),
-        expect: ledger::Expect::Any,
-        again: false,
-        force: false,
-    };
+    let submit = ledger::Command::submit(
+        JobKey { owner: "ann".into(), name: "web".into() },
+        serde_json::json!({"name": "web", "task": {"image": "hello:1", "memory": "64MiB"}}),
+        [("hello:1".to_owned(), "sha256:00".to_owned())].into(),
+        ledger::Expect::Any,
+    );
     let create = ledger::Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 };
     for command in [create, submit] {
         Arc::make_mut(&mut facts.ledger).try_command(NOW, command).unwrap();

@@ -24,7 +24,7 @@ fn random_cell_with_allocs() {
             cell.step(people);
             seen_inside += check(&cell);
         }
-        (1..=NODES).for_each(|id| cell.entry(Command::Drain { node: NodeId(id), on: false, leaves: false }));
+        (1..=NODES).for_each(|id| cell.entry(Command::drain(NodeId(id), false)));
         cell.settle();
         check(&cell);
         let obstacles =
@@ -55,8 +55,11 @@ fn people(cell: &mut Cell) {
     document["band"] = json!("batch");
     let images = [("hello:1".to_string(), "sha256:00".to_string())].into();
     let command = match dice.below(20) {
-        0..6 => Command::Submit { job, document, images, expect: Expect::Any, again: true, force: false },
-        6..8 => Command::Drain { node: NodeId(count as u64), on: dice.chance(40), leaves: false },
+        0..6 => Command::Submit(ledger::Submissions {
+            again: true,
+            ..ledger::Submissions::one(job, document, images, Expect::Any)
+        }),
+        6..8 => Command::drain(NodeId(count as u64), dice.chance(40)),
         8 => Command::Restart { job, index: None },
         9 => Command::Stop { job, index: dice.chance(50).then_some(0) },
         _ => return,

@@ -77,7 +77,7 @@ impl Shape {
             document["max_unavailable"] = json!(most);
         }
         let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
-        Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
+        Command::submit(job, document, images, Expect::Any)
     }
 }
 

@@ -79,14 +79,7 @@ impl Cell {
             _ => {}
         }
         let images = [("hello:1".into(), "sha256:00".into())].into();
-        self.entry(Command::Submit {
-            job: key(name),
-            document,
-            images,
-            expect: Expect::Any,
-            again: false,
-            force: false,
-        });
+        self.entry(Command::submit(key(name), document, images, Expect::Any));
     }
 
     pub(super) fn entry(&mut self, command: Command) {

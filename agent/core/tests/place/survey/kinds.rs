@@ -64,7 +64,7 @@ fn a_system_job_is_not_blamed_for_a_blocked_drain() {
     cell.submit("exporter", 0, "100m", json!({"kind": "system"}));
     cell.submit("web", 2, "1500m", json!({}));
     // The system task is listed only until the ledger has recorded that its job is leaving the node.
-    cell.entry_without_effects(Command::Drain { node: NodeId(1), on: true, leaves: false });
+    cell.entry_without_effects(Command::drain(NodeId(1), true));
     let problems = cell.problems().join("\n");
     assert!(problems.contains("waits for 1 task that cannot move (ann/web/"), "{problems}");
     let blocked = cell.core.drain_status(NodeId(1)).unwrap().blocked;

@@ -24,16 +24,7 @@ fn request(call: Call) -> Request {
 }
 
 fn run(document: serde_json::Value) -> Call {
-    Call::from(calls::Run {
-        document: document.into(),
-        owner: None,
-        create: true,
-        read: None,
-        keep_images: false,
-        keep_origin: false,
-        again: false,
-        force: false,
-    })
+    Call::from(calls::RunAll::one(document.into(), None, None))
 }
 
 async fn read(intake: &Intake, by: &str, call: Call) -> Result<(Request, Held), Refusal> {

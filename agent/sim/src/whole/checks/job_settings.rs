@@ -9,7 +9,7 @@ use crate::whole::history::previous_record;
 const SETTINGS: [&str; 4] = ["count", "max_unavailable", "update", "after"];
 
 pub(super) fn unchanged(entry: &Entry, before: &Ledger, after: &Ledger) -> CheckResult {
-    if matches!(entry.command, Command::Submit { .. } | Command::SubmitAll { .. } | Command::Scale { .. }) {
+    if matches!(entry.command, Command::Submit(_) | Command::Scale { .. }) {
         return Ok(());
     }
     for (job, record) in &after.jobs {

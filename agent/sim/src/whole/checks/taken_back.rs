@@ -16,7 +16,7 @@ pub(in super::super) struct TakenBack(BTreeMap<Uid, Vec<Value>>);
 impl TakenBack {
     pub(super) fn entry(&mut self, entry: &Entry, before: &Ledger, after: &Ledger) -> CheckResult {
         let asked = match &entry.command {
-            Command::Submit { again, .. } | Command::SubmitAll { again, .. } => *again,
+            Command::Submit(new) => new.again,
             _ => true,
         };
         for (job, record) in &after.jobs {

@@ -164,7 +164,7 @@ fn submit(name: &str, mut document: Value) -> Command {
     document["name"] = json!(name);
     document["task"] = json!({"image": "hello:1", "cpu": 0.1, "memory": "128MiB"});
     let images = [("hello:1".into(), "sha256:00".into())].into();
-    Command::Submit { job: key(name), document, images, expect: Expect::Any, again: false, force: false }
+    Command::submit(key(name), document, images, Expect::Any)
 }
 
 fn hash(digit: &str) -> String {

@@ -29,7 +29,7 @@ fn submit(name: &str, volumes: Value) -> Command {
     });
     let job = JobKey { owner: "me".into(), name: name.into() };
     let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
-    Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
+    Command::submit(job, document, images, Expect::Any)
 }
 
 /// Four nodes without random faults, which run the job `web` without volumes and the job `db` with volumes.

@@ -109,7 +109,7 @@ fn submit(name: &str) -> Command {
         "task": {"image": "hello:1", "cpu": "700m", "memory": "128MiB", "grace": "400ms"},
     });
     let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
-    Command::Submit { job: key(name), document, images, expect: Expect::Any, again: false, force: false }
+    Command::submit(key(name), document, images, Expect::Any)
 }
 
 async fn inject_fault(cell: &mut Simulation) {

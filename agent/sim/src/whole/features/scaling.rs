@@ -60,14 +60,7 @@ impl Trial {
             },
         });
         let images = [("hello:1".into(), "sha256:00".into())].into();
-        let submit = Command::Submit {
-            job: job.clone(),
-            document,
-            images,
-            expect: Expect::Any,
-            again: false,
-            force: false,
-        };
+        let submit = Command::submit(job.clone(), document, images, Expect::Any);
         cell.propose_until_acknowledged(submit).await;
         Trial { cell, job, demand_milli: LOW_DEMAND_MILLI, unmeasured: None, floor: 1 }
     }

@@ -70,7 +70,8 @@ impl Singletons {
 
 /// Makes some services strict singletons.
 pub(in crate::whole) fn sometimes_strict(mut command: Command) -> Command {
-    if let Command::Submit { document, .. } = &mut command
+    if let Command::Submit(new) = &mut command
+        && let [ledger::Submission { document, .. }] = &mut new.jobs[..]
         && document["kind"] == "service"
         && document["update"]["start_first"] != true
         && chance(300)
@@ -183,8 +184,7 @@ impl Trial {
         });
         let images = [("hello:1".into(), "sha256:00".into())].into();
         let expect = Expect::Any;
-        let submit =
-            Command::Submit { job: job.clone(), document, images, expect, again: false, force: false };
+        let submit = Command::submit(job.clone(), document, images, expect);
         cell.propose_until_acknowledged(submit).await;
         let mut trial =
             Trial { cell, index: (job, 0), lease_ms, seen_ms: now_ms(), longest_ms: 0, detection_ms: 0 };
@@ -356,8 +356,7 @@ impl Trial {
         let job = JobKey { owner: "me".into(), name: "etl".into() };
         let images = [("hello:1".into(), "sha256:00".into())].into();
         let expect = Expect::Any;
-        let submit =
-            Command::Submit { job: job.clone(), document, images, expect, again: false, force: false };
+        let submit = Command::submit(job.clone(), document, images, expect);
         cell.propose_until_acknowledged(submit).await;
         Trial {
             cell,

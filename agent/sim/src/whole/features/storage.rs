@@ -51,7 +51,7 @@ fn submit(name: &str, mut volume: Value) -> Command {
         },
     });
     let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
-    Command::Submit { job: key(name).job, document, images, expect: Expect::Any, again: false, force: false }
+    Command::submit(key(name).job, document, images, Expect::Any)
 }
 
 struct Trial {

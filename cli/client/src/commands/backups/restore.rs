@@ -130,14 +130,12 @@ mod tests {
         let mut ledger = new_cell("old");
         let job = JobKey { owner: ROOT.into(), name: "db".into() };
         let task = json!({"image": "hello:1", "volumes": [{"name": "data", "path": "/data"}]});
-        let submit = Command::Submit {
-            job: job.clone(),
-            document: json!({"name": "db", "task": task}),
-            images: [("hello:1".into(), format!("sha256:{}", "0a".repeat(32)))].into(),
-            expect: Expect::Absent,
-            again: false,
-            force: false,
-        };
+        let submit = Command::submit(
+            job.clone(),
+            json!({"name": "db", "task": task}),
+            [("hello:1".into(), format!("sha256:{}", "0a".repeat(32)))].into(),
+            Expect::Absent,
+        );
         ledger.apply(2, &Entry::new(None, 0, submit));
         let mut plan = RestorePlan::new(&ledger, &new_cell("new"), false, &proxy_job()).unwrap();
         plan.awaited_volumes = vec![VolumeKey { job, index: 0 }];

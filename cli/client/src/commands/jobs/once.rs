@@ -10,7 +10,7 @@ use api::{
     JobName, calls,
     documents::{
         Single,
-        change::Submitted,
+        change::{Submitted, SubmittedAll},
         job::{JobDetails, JobState},
         task::Task,
     },
@@ -141,30 +141,21 @@ async fn check_name_is_free(job: &JobName, session: &Session) -> Result<(), Fail
     }
 }
 
-fn submission(args: &args::Run, document: Value) -> calls::Run {
-    calls::Run {
-        document: document.into(),
-        owner: args.owner.clone(),
-        create: true,
-        read: None,
-        keep_images: false,
-        keep_origin: false,
-        again: args.again,
-        force: args.force,
-    }
+fn submission(args: &args::Run, document: Value) -> calls::RunAll {
+    let one = calls::RunAll::one(document.into(), args.owner.clone(), None);
+    calls::RunAll { again: args.again, force: args.force, ..one }
 }
 
 /// Creates the service, and prints its name for scripts.
 async fn detach(args: &args::Run, file: JobFile, name: JobName, session: &Session) -> Result<(), Failure> {
-    let done = session.ask(submission(args, file.document)).await?;
-    let submitted = document::read::<Submitted>(&done)?;
+    let submitted = session.read(submission(args, file.document)).await?.into_only_job();
     print_notes(&submitted.notes);
     if args.image.rm {
         say!("note: with -d, the job stays until you remove it with `covey rm --force {name}`");
     }
     if !args.waiting.wait {
         note_chosen_ports(&submitted);
-        return session.out.print_either(&done, &name.to_string());
+        return session.out.print_either(&json!(submitted), &name.to_string());
     }
     if !session.out.is_json() {
         session.out.print_text(&report(&name.name, &submitted))?;
@@ -182,7 +173,7 @@ fn note_chosen_ports(submitted: &Submitted) {
 /// Creates the job, and returns the signal that has arrived meanwhile, if any. The first signal does not cancel the
 /// request, because the cell could still create the job afterwards.
 async fn create(
-    call: calls::Run,
+    call: calls::RunAll,
     job: &JobName,
     signals: &mut Signals,
     session: &Session,
@@ -203,7 +194,7 @@ async fn create(
         }
     };
     // The job exists now, so an unreadable response must not keep it from being followed and removed.
-    let submitted = document::read::<Submitted>(&done).unwrap_or_default();
+    let submitted = document::read::<SubmittedAll>(&done).unwrap_or_default().into_only_job();
     print_notes(&submitted.notes);
     note_chosen_ports(&submitted);
     Ok(interrupted_by)

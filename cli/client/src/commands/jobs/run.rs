@@ -5,7 +5,7 @@ pub(crate) mod default_file;
 use std::path::Path;
 
 use api::{
-    Call, JobName, ReadVersion,
+    JobName, ReadVersion,
     calls::{self, RunJob},
     documents::{
         change::{Submitted, SubmittedAll},
@@ -18,6 +18,7 @@ use model::{
     error::Refusal,
     job::{Job, container::Source},
 };
+use serde_json::json;
 
 use super::{once::once, stack, update, wait};
 use crate::{
@@ -75,25 +76,23 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
         jobs.push(RunJob { document: file.document.into(), read, origin });
         targets.push((file.job, name));
     }
-    let create = args.create;
-    let again = args.again;
-    let force = args.force;
     let is_one = jobs.len() == 1 && jobs.iter().all(|job| job.origin.is_none());
-    let owner = args.owner.clone();
-    let call = if is_one {
-        let RunJob { document, read, .. } = jobs.remove(0);
-        let keep_images = false;
-        let keep_origin = false;
-        Call::from(calls::Run { document, owner, create, read, keep_images, keep_origin, again, force })
-    } else {
-        Call::from(calls::RunAll { jobs, owner, keep_images: false, keep_origin: false, again, force })
+    let call = calls::RunAll {
+        jobs,
+        owner: args.owner.clone(),
+        keep_images: false,
+        keep_origin: false,
+        again: args.again,
+        force: args.force,
+        rerun: is_one,
     };
-    let done = session.ask(call).await.map_err(|why| with_line(why, &args.sources, &places))?;
-    let SubmittedAll { jobs: submitted, dropped, notes } = match is_one {
-        true => SubmittedAll { jobs: vec![document::read::<Submitted>(&done)?], ..SubmittedAll::default() },
-        false => document::read(&done)?,
-    };
-    print_notes(submitted.iter().flat_map(|job| &job.notes).chain(&notes));
+    let mut done = session.ask(call).await.map_err(|why| with_line(why, &args.sources, &places))?;
+    let all: SubmittedAll = document::read(&done)?;
+    if is_one {
+        done = json!(all.clone().into_only_job());
+    }
+    let SubmittedAll { jobs: submitted, dropped, notes } = all;
+    print_notes(&notes);
     if args.prune {
         for name in &dropped {
             let job = JobName { owner: args.owner.clone(), name: name.clone() };

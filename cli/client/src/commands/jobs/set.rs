@@ -4,7 +4,11 @@ use std::time::Instant;
 
 use api::{
     calls,
-    documents::{change::Submitted, diff::Diff, job::JobDetails},
+    documents::{
+        change::{Submitted, SubmittedAll},
+        diff::Diff,
+        job::JobDetails,
+    },
 };
 use model::{error::ErrorCode, job::Job};
 use serde_json::{Value, json};
@@ -21,7 +25,6 @@ use crate::{
         jobs::{update::Set, wait_options::WaitOptions},
         values::names::Target,
     },
-    document,
     failure::Failure,
     jobfile::{self, DocumentOverride, JobFile, JobFileError},
     output,
@@ -32,7 +35,7 @@ use crate::{
 struct Edit {
     target: Target,
     job: Job,
-    call: calls::Run,
+    call: calls::RunAll,
 }
 
 pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
@@ -51,14 +54,15 @@ pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
     let mut together = submit_together(&resolved, &edits, args.force, session).await?.into_iter();
     for Edit { target, job, call } in edits {
         let response = match together.next() {
-            Some(submitted) => Ok(json!(submitted)),
-            None => session.ask(calls::Run { force: args.force, ..call }).await,
+            Some(submitted) => Ok(submitted),
+            None => {
+                let call = calls::RunAll { force: args.force, ..call };
+                session.read(call).await.map(SubmittedAll::into_only_job)
+            }
         };
-        let submitted: Submitted = match &response {
-            Ok(done) => document::read(done)?,
-            Err(_) => Submitted::default(),
-        };
+        let submitted = response.as_ref().cloned().unwrap_or_default();
         print_notes(&submitted.notes);
+        let response = response.map(|submitted| json!(submitted));
         outcomes.add(&target, response, |done: &Submitted| report(&target.to_string(), done))?;
         awaited.push(wait::Target::of(&job, target.job, submitted.version));
     }
@@ -96,19 +100,8 @@ async fn submit_together(
     if resolved.stacks.is_empty() || has_ended_job || !edits.iter().all(is_like_first) {
         return Ok(Vec::new());
     }
-    let job = |edit: &Edit| calls::RunJob {
-        document: edit.call.document.clone(),
-        read: edit.call.read,
-        origin: None,
-    };
-    let call = calls::RunAll {
-        jobs: edits.iter().map(job).collect(),
-        owner: first.owner.clone(),
-        keep_images: first.keep_images,
-        keep_origin: true,
-        again: first.again,
-        force,
-    };
+    let jobs = edits.iter().flat_map(|edit| edit.call.jobs.clone()).collect();
+    let call = calls::RunAll { jobs, force, rerun: false, ..first.clone() };
     let submitted = session.read(call).await?;
     print_notes(&submitted.notes);
     Ok(submitted.jobs)
@@ -122,9 +115,7 @@ pub(super) async fn preview(
 ) -> Result<(), Failure> {
     let mut all = Diff::default();
     for target in resolved.targets() {
-        let calls::Run { document, owner, keep_images, .. } =
-            edit(target, values, false, session).await?.call;
-        let call = calls::DiffJobs { documents: vec![document], owner, keep_images, builds: Vec::new() };
+        let call = edit(target, values, false, session).await?.call.into_diff();
         if resolved.single().is_some() {
             return session.show(call, output::diff).await;
         }
@@ -155,16 +146,8 @@ async fn edit(
     // Keep the pinned digests where possible, because a tag may now point to a different image.
     let keep_images = !values.iter().any(DocumentOverride::is_image)
         && old.is_some_and(|old| job.images().is_subset(&old.images()));
-    let call = calls::Run {
-        document: document.into(),
-        owner: target.job.owner.clone(),
-        create: false,
-        read: there.read,
-        keep_images,
-        keep_origin: true,
-        again,
-        force: false,
-    };
+    let one = calls::RunAll::one(document.into(), target.job.owner.clone(), there.read);
+    let call = calls::RunAll { keep_images, keep_origin: true, again, ..one };
     Ok(Edit { target: target.clone(), job, call })
 }
 

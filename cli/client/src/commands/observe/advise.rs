@@ -6,7 +6,6 @@ use api::{
     JobName, calls,
     documents::{
         advice::{Advice, JobAdvice},
-        change::Submitted,
         job::JobDetails,
         task::Task,
     },
@@ -78,21 +77,11 @@ async fn apply(item: &JobAdvice, session: &Session) -> Result<Value, Failure> {
             document["task"][key] = json!(amount);
         }
     }
-    let owner = Some(owner.clone());
-    let read = there.read;
-    let mut done = session
-        .ask(calls::Run {
-            document: document.into(),
-            owner,
-            create: false,
-            read,
-            keep_images: true,
-            keep_origin: true,
-            again: false,
-            force: false,
-        })
-        .await?;
-    let version = document::read::<Submitted>(&done)?.version;
+    let one = calls::RunAll::one(document.into(), Some(owner.clone()), there.read);
+    let call = calls::RunAll { keep_images: true, keep_origin: true, ..one };
+    let submitted = session.read(call).await?.into_only_job();
+    let version = submitted.version;
+    let mut done = json!(submitted);
     let (tasks, same) = wait_for_tasks(&job, version, &before, session).await?;
     done["tasks"] = json!(tasks);
     done["same_pid"] = json!(same);

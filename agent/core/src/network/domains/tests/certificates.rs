@@ -119,14 +119,12 @@ fn a_failed_renewal_does_not_claim_that_https_is_down() {
     let mut ledger = Ledger::default();
     let cell = Command::CreateCell { cell: CellId("c".into()), name: "lab".into(), generation: 1 };
     ledger.apply(1, &Entry::new(None, START, cell));
-    let submit = Command::Submit {
-        job: JobKey { owner: "root".into(), name: "web".into() },
-        document: json!({ "name": "web", "domain": "a.org", "task": { "image": "a:1", "ports": ["http"] } }),
-        images: [("a:1".to_owned(), format!("sha256:{}", "0".repeat(64)))].into(),
-        expect: ledger::Expect::Absent,
-        again: false,
-        force: false,
-    };
+    let submit = Command::submit(
+        JobKey { owner: "root".into(), name: "web".into() },
+        json!({ "name": "web", "domain": "a.org", "task": { "image": "a:1", "ports": ["http"] } }),
+        [("a:1".to_owned(), format!("sha256:{}", "0".repeat(64)))].into(),
+        ledger::Expect::Absent,
+    );
     ledger.apply(2, &Entry::new(None, START, submit));
     ledger.domains = domains.records;
 

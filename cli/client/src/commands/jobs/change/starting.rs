@@ -71,13 +71,17 @@ fn is_stopped_job(item: &Item) -> bool {
 /// Starts a job or a task. For a job that is not stopped, starts the tasks that were stopped by their index.
 async fn start_one(target: &Target, session: &Session) -> Result<Value, Failure> {
     let call = |index| calls::Start { job: target.job.clone(), index };
-    let mut done = session.ask(call(target.index)).await?;
-    if target.index.is_some() || done["changed"] == true {
+    if let Some(index) = target.index {
+        return session.ask(call(index)).await;
+    }
+    let job = calls::StartAll { names: vec![target.job.name.clone()], owner: target.job.owner.clone() };
+    let mut done = session.ask(job).await?["items"][0].clone();
+    if done["changed"] == true {
         return Ok(done);
     }
     let details = session.read(calls::ShowJob { job: target.job.clone() }).await?;
     for task in details.tasks.iter().filter(|task| task.stopped) {
-        done = session.ask(call(Some(task.index))).await?;
+        done = session.ask(call(task.index)).await?;
     }
     Ok(done)
 }
