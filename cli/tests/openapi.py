@@ -264,7 +264,7 @@ def refusals():
     call("POST", "/nodes/{node}/capacity", {"capacity": {"cpu_milli": 1000}}, status=409)
     call("POST", "/leave", status=409)
     call("POST", "/cell/recover", query={"dry_run": ""}, status=409)
-    call("POST", "/recovery", {"verb": "drop", "names": [], "all": True})
+    call("POST", "/recovery", {"verb": "off", "names": []})
 
 
 def generated():

@@ -32,9 +32,6 @@ use self::changes::changes;
 
 pub use self::mirrors::{MirrorIndex, Mirrored};
 
-/// The reason given for leaving a task alone when its job was lost in a recovery.
-pub const HELD: &str = "held after a recovery: see `covey cell doctor`";
-
 /// The ledger's jobs with their parsed documents. Parsing is expensive; `Intent::read` parses only what changed.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Intent {
@@ -109,9 +106,8 @@ pub enum Verdict {
     Unwanted(&'static str),
     /// The task's completion is committed.
     Finished,
-    /// This placer cannot decide, because the job is newer than its ledger (PROTOCOL unknown-jobs), is held
-    /// after a recovery (PROTOCOL held-tasks), or has an unreadable document. Copies are left alone, and
-    /// their name stays in use.
+    /// This placer cannot decide, because the job is newer than its ledger (PROTOCOL unknown-jobs), or has
+    /// an unreadable document. Copies are left alone, and their name stays in use.
     Unmanaged(&'static str),
 }
 
@@ -198,17 +194,11 @@ impl Intent {
         self.by_uid.get(&uid).and_then(|key| self.jobs.get(key)).map(|w| &**w)
     }
 
-    /// Whether the job was lost in a recovery, and no operator has decided on it (PROTOCOL held-tasks).
-    pub fn is_held(&self, job: Uid) -> bool {
-        job.cell != self.cell && !self.by_uid.contains_key(&job) && !self.recoveries.has_known(job)
-    }
-
     /// Whether the task with this key should run.
     pub fn verdict(&self, key: TaskKey) -> Verdict {
         match self.by_uid(key.uid) {
             Some(wanted) => wanted.verdict(key.index),
-            None if self.is_held(key.uid) => Verdict::Unmanaged(HELD),
-            None if key.uid.cell == self.cell && key.uid.index > self.applied => {
+            None if (key.uid.cell, key.uid.index) > (self.cell, self.applied) => {
                 Verdict::Unmanaged("its job is newer than this ledger")
             }
             None => Verdict::Unwanted("its job was deleted"),

@@ -61,8 +61,6 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of nodes that each node pings. In a larger cell, each node pings the nodes that follow it
 /// in the order of ids, so that every node is pinged equally often.
 pub(crate) const MAX_PINGED_NODES: usize = 32;
-/// Maximum number of jobs with held tasks that are named.
-const MAX_HELD_JOBS: usize = 1_000;
 /// Maximum number of unavailable volumes that are named. `covey why` counts all of them.
 const MAX_UNAVAILABLE_VOLUMES: usize = 10;
 
@@ -222,8 +220,6 @@ pub(crate) async fn examine_with(
     });
     let unavailable_volumes = unavailable_volumes.await.unwrap_or_default();
     let mirror_issues = examiner.placer.read(mirrors::issues).await.unwrap_or_default();
-    let held_jobs =
-        recovery::held_jobs(&examiner.cell, &examiner.placer).await.into_keys().take(MAX_HELD_JOBS).collect();
     let orphans = orphans::list(examiner.containers.tree.clone()).await;
     let mut peers: Vec<Reachability> = Vec::new();
     while let Some(reached) = reaching.join_next().await {
@@ -275,7 +271,7 @@ pub(crate) async fn examine_with(
         brake,
         unavailable_volumes,
         mirror_issues,
-        held_jobs,
+        lost_changes: examiner.containers.bundles.parent().and_then(recovery::lost_changes::summary),
         warnings,
         tenant_limits: examiner.journal.tenant_limits(),
         oom_killed,

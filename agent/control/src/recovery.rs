@@ -6,12 +6,12 @@
 //! - `strangers` detects a recovered cell that consists of unknown nodes.
 //! - `reports` is the placer's work after a recovery.
 //! - `authority` replaces the cell's certificate authority.
-//! - `automatic` recovers without an operator.
+//! - `lost_changes` saves the changes that the recovered cell lacks.
 
 mod authority;
-pub(crate) mod automatic;
 pub(crate) mod give_way;
-pub mod reports;
+pub(crate) mod lost_changes;
+mod reports;
 mod strangers;
 mod survey;
 
@@ -47,11 +47,8 @@ use wire::peer_request::recovery::RecoveryRequest;
 
 use crate::{domains, roster};
 
+pub use self::authority::{trust, trust_command};
 pub use self::survey::answer;
-pub use self::{
-    authority::{trust, trust_command},
-    reports::held_jobs,
-};
 
 /// How long the command waits for this node to become the placer and for the responding nodes to follow it.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);

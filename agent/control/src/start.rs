@@ -17,7 +17,7 @@ use crate::{
     doctor::{Examiner, self_check},
     domains::Keeper,
     log_forwarding::Forwarder,
-    recovery::{Recovery, automatic, give_way},
+    recovery::{Recovery, give_way},
     rotation, scaling,
     survey::Surveyor,
     upgrades::{Upgrades, level, roll},
@@ -96,8 +96,7 @@ pub fn start(supervisor: &Supervisor, handles: &Handles, control: Control, dir: 
     tokio::spawn(level::follow(cell.clone(), dir.to_path_buf(), upgrades.known_since.clone()));
     tokio::spawn(upgrades.end_trial());
 
-    supervisor.spawn("cell generation", give_way::run(recovery.clone(), dir.join(SURPLUS)));
-    supervisor.spawn("automatic recovery", automatic::run(recovery));
+    supervisor.spawn("cell generation", give_way::run(recovery, dir.join(SURPLUS)));
     supervisor.spawn("proxy", domains.clone().maintain_proxy());
     supervisor.spawn("site certificates", domains.clone().store_certificates());
     supervisor.spawn("domain certificates", domains.renew_certificates());

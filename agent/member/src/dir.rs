@@ -112,7 +112,8 @@ pub const WORKER: &str = "worker";
 /// The hashes of the keys of the HTTP API.
 pub const HTTP_KEYS: &str = "http-keys.json";
 
-/// The changes that this node had and the recovered cell lacks. They are kept until the placer has them.
+/// The changes that this node had and the recovered cell lacks. They are kept here until the node has
+/// reported to the placer.
 pub const SURPLUS: &str = "surplus.json";
 
 /// How far the logs of each run have been forwarded.

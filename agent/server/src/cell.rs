@@ -118,7 +118,7 @@ impl ChangeHandler for calls::Resolve {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        recovery::resolve(cx, self.verb, &self.names, self.all).await
+        recovery::declare_off(cx, &self.names).await
     }
 }
 

@@ -161,7 +161,7 @@ const CALLS: &str = r#"
 {"cell": {"control_upgrade": {"step": "finish"}}}
 {"cell": {"recover": {"dry_run": true}}}
 {"cell": {"trust": {"address": "none:1", "fingerprint": ""}}}
-{"cell": {"resolve": {"verb": "drop", "names": ["none"]}}}
+{"cell": {"resolve": {"verb": "off", "names": ["none"]}}}
 {"nodes": {"shut_down_node": {}}}
 {"nodes": {"leave": {}}}
 "#;

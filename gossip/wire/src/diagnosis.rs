@@ -71,9 +71,8 @@ pub struct NodeDiagnosis {
     /// The first few problems with mirrored volumes. Only the placer sets this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mirror_issues: Vec<MirrorIssue>,
-    /// The jobs whose tasks are held after a recovery. Only the placer sets this.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub held_jobs: Vec<JobKey>,
+    /// Describes the node's file with the changes that a recovery has lost, if there is one.
+    pub lost_changes: Option<String>,
     /// Warnings since the agent's start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<NodeWarning>,

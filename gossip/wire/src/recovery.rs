@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ReportPart {
+    /// A change that the recovered ledger lacks. Only covey 2.0.0 sends this.
     Held(#[schemars(with = "serde_json::Value")] Arc<Held>),
     Succeeded(Vec<Completion>),
     /// The end of the report.

@@ -15,14 +15,10 @@ pub struct RecoverCall {
     pub new_authority: bool,
 }
 
-/// What an operator decides after a recovery: that nodes are off, that held changes take effect, or that they are deleted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
+/// What an operator decides after a recovery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-#[strum(serialize_all = "snake_case")]
 pub enum Resolution {
-    // Displayed as the command-line flag.
-    #[strum(to_string = "--off")]
+    /// The nodes are off.
     Off,
-    Adopt,
-    Drop,
 }

@@ -10,6 +10,8 @@
 //! - To change a rule, keep the old rule for ledgers of a lower level (`if self.level >= N`).
 //! - A field that other versions may ignore needs no level.
 
+use std::sync::Arc;
+
 use model::error::{ErrorCode, Refusal};
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +73,10 @@ impl Ledger {
             return UNCHANGED;
         }
         self.level = level;
+        // All nodes run 2.1 or later by now, and have written these changes to a file.
+        if !self.recoveries.held.is_empty() {
+            Arc::make_mut(&mut self.recoveries).held.clear();
+        }
         CHANGED
     }
 }

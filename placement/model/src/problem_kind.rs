@@ -125,8 +125,7 @@ pub enum ProblemKind {
 
     // Recoveries and rotations.
     Unheard,
-    Held,
-    HeldTasks,
+    LostChanges,
     OtherAuthority,
     RotationUnfinished,
     MissedRotation,

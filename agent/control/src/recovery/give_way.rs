@@ -1,5 +1,5 @@
 //! A node that encounters a newer cell generation gives way: it saves the changes that only it had, replaces
-//! its ledger, and reports those changes to the new placer (PROTOCOL give-way).
+//! its ledger, and reports to the new placer (PROTOCOL give-way).
 
 use std::{
     ops::Bound::{Excluded, Unbounded},
@@ -26,7 +26,7 @@ use tokio::{
 };
 use wire::{peer_request::recovery::RecoveryRequest, recovery::ReportPart};
 
-use super::{Recovery, failed, strangers, survey};
+use super::{Recovery, failed, lost_changes, strangers, survey};
 use crate::errors::no_quorum;
 
 /// The first pause after a failed request. A new placer or a newer generation ends any pause at once.
@@ -44,6 +44,7 @@ const MAX_COMPLETIONS: usize = 1_000;
 pub(crate) async fn run(recovery: Arc<Recovery>, path: PathBuf) {
     tokio::select! {
         () = follow(&recovery, &path) => {}
+        never = lost_changes::save_held(&recovery, data_dir(&path)) => match never {},
         never = strangers::watch(&recovery) => match never {},
     }
 }
@@ -170,30 +171,29 @@ async fn give_way(
     Ok(true)
 }
 
+fn data_dir(file: &Path) -> &Path {
+    file.parent().unwrap_or(file)
+}
+
 fn read_surplus(path: &Path) -> Result<Surplus, Refusal> {
-    let read = quarantine::read_json(path.parent().unwrap_or(path), path, "changes from before a recovery");
+    let read = quarantine::read_json(data_dir(path), path, "changes from before a recovery");
     Ok(read.map_err(failed)?.unwrap_or_default())
 }
 
-/// Reports the whole surplus to the placer. This is idempotent.
+/// Saves the lost changes for an admin, and reports the successes to the placer. This is idempotent.
 async fn report(recovery: &Recovery, path: &Path) -> Result<(), Refusal> {
     let cell = &recovery.cell;
-    let placer = cell.placer().ok_or_else(|| no_quorum("no placer is known".into()))?;
     let file = path.to_owned();
     let generation = cell.ledger.generation();
-    let Surplus { mut held, succeeded } =
-        spawn_blocking(move || read_surplus(&file)).await.map_err(failed)??;
-    held.retain(|held| cell.state().is_news(held));
-    let send = |part| survey::ask(recovery, placer, RecoveryRequest::Report { generation, part });
-    if !succeeded.is_empty() {
-        for done in succeeded.chunks(MAX_COMPLETIONS) {
-            send(ReportPart::Succeeded(done.to_vec())).await?;
-        }
-        // Save the progress, because the remaining parts may have to wait until an operator frees up space.
-        write_json(path, &Surplus { held: held.clone(), succeeded: Vec::new() }).map_err(failed)?;
+    let mut surplus = spawn_blocking(move || read_surplus(&file)).await.map_err(failed)??;
+    if !surplus.held.is_empty() {
+        lost_changes::save(data_dir(path), surplus.held.drain(..)).map_err(failed)?;
+        write_json(path, &surplus).map_err(failed)?;
     }
-    for part in held.into_iter().map(ReportPart::Held).chain([ReportPart::End]) {
-        send(part).await?;
+    let placer = cell.placer().ok_or_else(|| no_quorum("no placer is known".into()))?;
+    let successes = surplus.succeeded.chunks(MAX_COMPLETIONS).map(<[_]>::to_vec).map(ReportPart::Succeeded);
+    for part in successes.chain([ReportPart::End]).collect::<Vec<_>>() {
+        survey::ask(recovery, placer, RecoveryRequest::Report { generation, part }).await?;
     }
     remove(path).map_err(failed)
 }

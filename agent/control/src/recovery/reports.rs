@@ -1,13 +1,7 @@
 //! The placer's work after a recovery: it handles reports from nodes that have given way.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use agent_member::{cell::Cell, handles::placer_handle::PlacerHandle};
 use ledger::{CellGeneration, Command, RecoveryStep};
-use model::{
-    error::Refusal,
-    ids::{JobKey, NodeId, Uid},
-};
+use model::{error::Refusal, ids::NodeId};
 use placement::view::NodeStatus;
 use wire::recovery::ReportPart;
 
@@ -30,9 +24,9 @@ pub(super) async fn take_report(
         return Err(no_quorum("the node has no session with this placer".into()));
     }
     let command = match part {
-        ReportPart::Held(held) if !ledger.is_news(&held) => return Ok(()),
-        ReportPart::Held(held) => {
-            ledger.check_room_to_hold().map(|()| Command::Recovery(RecoveryStep::Hold(held)))?
+        // The node keeps its changes, and writes them to a file once it has been upgraded.
+        ReportPart::Held(_) => {
+            return Err(Refusal::conflict("the placer no longer holds changes", "upgrade this node"));
         }
         ReportPart::Succeeded(done) => Command::Complete { done },
         ReportPart::End if !ledger.unheard().contains(&from) => return Ok(()),
@@ -40,21 +34,4 @@ pub(super) async fn take_report(
     };
     drop(ledger);
     recovery.cell.commit(command, no_quorum).await.map(drop)
-}
-
-/// Returns the jobs whose tasks are held after a recovery (PROTOCOL held-tasks). Runs on the placer.
-pub async fn held_jobs(cell: &Cell, placer: &PlacerHandle) -> BTreeMap<JobKey, BTreeSet<Uid>> {
-    let mut jobs = BTreeMap::<JobKey, BTreeSet<Uid>>::new();
-    if cell.state().recoveries.is_empty() {
-        return jobs;
-    }
-    let read = placer.read(move |core| {
-        let (intent, view) = core.view()?;
-        let nodes = view.nodes.values().filter(|node| node.status != NodeStatus::Gone);
-        for task in nodes.flat_map(|node| node.tasks.values()).filter(|task| intent.is_held(task.key.uid)) {
-            jobs.entry(task.job.clone()).or_default().insert(task.key.uid);
-        }
-        Some(jobs)
-    });
-    read.await.flatten().unwrap_or_default()
 }

@@ -235,7 +235,7 @@ impl Belief {
         (said.voter, said.is_placer, said.newer_copy, said.brake) = Default::default();
         said.unavailable_volumes.clear();
         said.mirror_issues.clear();
-        (said.not_reporting, said.held_jobs, said.missed_backups) = Default::default();
+        (said.not_reporting, said.lost_changes, said.missed_backups) = Default::default();
         said.applied = said.applied.min(self.applied);
         said.capacity =
             self.member.worker.as_ref().and_then(|worker| worker.capacity.clone()).unwrap_or_default();

@@ -30,7 +30,7 @@ use std::{
     sync::Arc,
 };
 
-use ledger::{Held, Ledger};
+use ledger::Ledger;
 use model::{
     ids::NodeId,
     problem::{Problem, ProblemKind, Severity},
@@ -72,8 +72,6 @@ pub struct CellFacts {
     pub about_workers: Vec<Problem>,
     /// The nodes that have not returned since a recovery.
     pub unheard: BTreeSet<NodeId>,
-    /// The changes that wait for an operator, by name.
-    pub held: BTreeMap<String, Arc<Held>>,
     /// The reports of the nodes that responded.
     pub examined: BTreeMap<NodeId, NodeDiagnosis>,
     /// A ledger index that nodes outside of `examined` are known to have reached.
@@ -137,9 +135,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Problem> {
     found.extend(domains::domains(&facts.domains, facts.now_ms));
     found.extend(facts.about_workers.iter().cloned());
     found.sort_by_cached_key(|problem| {
-        // Several nodes may have the same held change, and the finding names whichever reported it first.
-        let nodes = if problem.kind == ProblemKind::Held { Vec::new() } else { problem.nodes.clone() };
-        (problem.severity, problem.kind.to_string(), nodes, problem.cause.clone())
+        (problem.severity, problem.kind.to_string(), problem.nodes.clone(), problem.cause.clone())
     });
     found
 }
@@ -169,7 +165,6 @@ impl CellFacts {
             drained: ledger.roster.iter().filter(|(_, member)| member.draining).map(|(id, _)| *id).collect(),
             workers: ledger.roster.keys().copied().filter(|node| ledger.is_worker(*node)).collect(),
             unheard: ledger.unheard(),
-            held: ledger.recoveries.held.clone(),
             ..CellFacts::default()
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::cell::recovery::{Survey, check_needed, gives_way, newest_copy, next_number};
-use ledger::{Answer, Command, Entry, Expect, Ledger, RecoveryStep, Surplus};
+use ledger::{Answer, Command, Entry, Expect, Ledger, Surplus};
 use model::ids::{CellId, JobKey, NodeId};
 use serde_json::json;
 use wire::recovery::Standing;
@@ -16,7 +16,7 @@ const NODES: u64 = 5;
 struct Node {
     ledger: Ledger,
     side: usize,
-    /// The surplus that the node has not reported yet.
+    /// The changes that the node has saved when it gave way.
     surplus: Surplus,
 }
 
@@ -91,7 +91,7 @@ impl Cell {
         node.ledger = ledger;
     }
 
-    /// `id` copies from `other`, or gives way to it, and reports if that one leads.
+    /// `id` copies from `other`, or gives way to it.
     fn meet(&mut self, id: NodeId, other: NodeId) {
         let own = &self.nodes[&id].ledger;
         let theirs = self.nodes[&other].ledger.clone();
@@ -99,17 +99,10 @@ impl Cell {
         if is_behind || gives_way(own.cell_generation(), theirs.cell_generation(), false) {
             self.enter(id, theirs);
         }
-        if self.leads(other)
-            && self.nodes[&id].ledger.cell_generation() == self.nodes[&other].ledger.cell_generation()
-        {
-            for held in std::mem::take(&mut self.node(id).surplus).held {
-                commit(&mut self.node(other).ledger, Command::Recovery(RecoveryStep::Hold(held)));
-            }
-        }
     }
 }
 
-/// Returns how many jobs are held at the end.
+/// Returns how many jobs only the nodes' files have at the end.
 fn run(seed: u64) -> usize {
     let mut cell = Cell::new();
     let mut dice = Dice::new(seed);
@@ -132,19 +125,17 @@ fn run(seed: u64) -> usize {
         .unwrap();
     ids.iter().for_each(|id| cell.meet(*id, winner));
     let ledger = &cell.nodes[&winner].ledger;
-    for job in &cell.acknowledged {
-        let is_held = ledger.recoveries.held.contains_key(&job.to_string());
-        assert_ne!(
-            ledger.jobs.contains_key(job),
-            is_held,
-            "SEED={seed}: {job} is lost, or held without need"
-        );
+    let saved = cell.nodes.values().flat_map(|node| &node.surplus.held);
+    let saved: BTreeSet<String> = saved.map(|held| held.item.name()).collect();
+    let lost = || cell.acknowledged.iter().filter(|job| !ledger.jobs.contains_key(job));
+    for job in lost() {
+        assert!(saved.contains(&job.to_string()), "SEED={seed}: {job} is lost without a trace");
     }
-    ledger.recoveries.held.len()
+    lost().count()
 }
 
 #[test]
-fn each_acknowledged_job_is_in_the_ledger_or_held() {
+fn each_acknowledged_job_is_in_the_ledger_or_saved() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     match number("SEED") {
         Some(seed) => _ = run(seed),

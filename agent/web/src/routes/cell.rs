@@ -123,8 +123,6 @@ pub(super) fn changes() -> Vec<Route> {
             /// The private /16 network from which tasks get their addresses.
             range: Option<Ipv4Net>,
             brake_nodes: Option<u32>, brake_rate: Option<u32>, rebalance_after_ms: Option<u64>,
-            /// The delay before automatic recovery. 0 disables it.
-            recover_after_ms: Option<u64>,
             /// For `acme`, `acme_ca` and `proxy_image`, an empty string restores the default. `acme_ca` is in
             /// PEM format.
             acme: Option<String>, acme_ca: Option<String>, proxy_image: Option<String>,
@@ -135,7 +133,7 @@ pub(super) fn changes() -> Vec<Route> {
             /// The name of a secret with the HTTP headers for that receiver.
             logs_headers: Option<String>,
         ) -> Cell, |_| {
-            let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms, recover_after_ms };
+            let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms, recover_after_ms: None };
             let domains = DomainSettings { acme, acme_ca, proxy_image, trusted_proxies };
             let logs = LogSettings { logs, logs_headers };
             calls::SetCell { lost_after_ms, range, node_loss, domains, logs }

@@ -363,10 +363,6 @@ pub(crate) enum CellVerb {
     /// proxy-image: an image with Caddy 2.11 or newer, for the proxy that serves domains; default:
     /// caddy:2.11.4-alpine, pinned by digest.
     ///
-    /// recover-after: after this time without a majority, a node runs `covey cell recover` automatically; at least
-    /// 5s, default never. A node that is merely cut off does so too, and the other side's changes are then
-    /// held.
-    ///
     /// brake-nodes, brake-rate: if brake-nodes nodes (default 6) are lost within a minute, only brake-rate of
     /// their tasks (default 20) are replaced per second.
     ///
@@ -419,8 +415,6 @@ pub(crate) enum Setting {
     BrakeNodes(u32),
     BrakeRate(u32),
     RebalanceAfter(DurationArg),
-    /// `None` disables automatic recovery.
-    RecoverAfter(Option<DurationArg>),
     Acme(String),
     /// The contents of the file.
     AcmeCa(String),
@@ -442,8 +436,6 @@ impl std::str::FromStr for Setting {
             "brake-nodes" => number().map(Setting::BrakeNodes),
             "brake-rate" => number().map(Setting::BrakeRate),
             "rebalance-after" => value.parse().map(Setting::RebalanceAfter),
-            "recover-after" if value == "never" => Ok(Setting::RecoverAfter(None)),
-            "recover-after" => value.parse().map(Some).map(Setting::RecoverAfter),
             "acme" => Ok(Setting::Acme(value.into())),
             "acme-ca" if value.is_empty() => Ok(Setting::AcmeCa(String::new())),
             "acme-ca" => std::fs::read_to_string(value)
@@ -463,7 +455,7 @@ impl std::str::FromStr for Setting {
                 .map_err(|_| format!("range is a network such as 10.61.0.0/16, not `{value}`")),
             other => Err(format!(
                 "unknown setting `{other}`; the settings are: lost-after, range, trusted-proxies, logs, \
-                 logs-headers, acme, acme-ca, proxy-image, recover-after, brake-nodes, brake-rate, rebalance-after"
+                 logs-headers, acme, acme-ca, proxy-image, brake-nodes, brake-rate, rebalance-after"
             )),
         }
     }

@@ -40,10 +40,6 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
                     Setting::AcmeCa(pem) => domains.acme_ca = Some(pem),
                     Setting::TrustedProxies(networks) => domains.trusted_proxies = Some(networks),
                     Setting::ProxyImage(image) => domains.proxy_image = Some(image),
-                    // Use at least 1 ms, because 0 means never.
-                    Setting::RecoverAfter(after) => {
-                        node_loss.recover_after_ms = Some(after.map_or(0, |after| after.millis().max(1)))
-                    }
                     Setting::RebalanceAfter(after) => node_loss.rebalance_after_ms = Some(after.millis()),
                 }
             }

@@ -15,10 +15,7 @@ use crate::{
         Verb, Volume,
         access::secrets::Secret,
         backups::Snapshot,
-        cell::{
-            self,
-            recovery::{Recover, RecoverVerb},
-        },
+        cell::{self},
         jobs::wait_options::WaitOptions,
         nouns::{Cell, Node},
         values::{names::Target, times::DurationArg},
@@ -70,9 +67,7 @@ impl Effect {
             | Verb::Node(Node::Leave(_) | Node::Manage(cell::Node::Shutdown | cell::Node::Prune { .. }))
             | Verb::Node(Node::Manage(cell::Node::LogLevel { .. }))
             | Verb::Cell(Cell::Snapshot(Snapshot::Save(_)) | Cell::Manage(cell::CellVerb::Rotate(_)))
-            | Verb::Cell(Cell::Recover(Recover { verb: None | Some(RecoverVerb::Trust { .. }), .. })) => {
-                Effect::OnReturn
-            }
+            | Verb::Cell(Cell::Recover(_)) => Effect::OnReturn,
             _ => Effect::Applied,
         }
     }

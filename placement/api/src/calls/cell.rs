@@ -141,17 +141,15 @@ calls! {
         on_worker: |_| true,
     }
 
-    /// Decides on nodes or held changes after a recovery.
+    /// Declares nodes off after a recovery.
     pub struct Resolve {
         verb: Resolution,
         names: Vec<String> [NODE_NAMES],
-        #[serde(default)]
-        all: bool,
     } -> Resolved {
         route: Change,
         verb: Recover::VERB,
-        action: |call, action| action.with(call.verb).each("", &call.names).flag("--all", call.all),
-        events: ["adopted", "declared_off", "dropped"],
+        action: |call, action| action.with("--off").each("", &call.names),
+        events: ["declared_off"],
     }
 
     /// Plans, starts, aborts or finishes an upgrade of the agents.

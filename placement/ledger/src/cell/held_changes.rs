@@ -1,9 +1,11 @@
-//! Held changes: changes that a node's ledger had, but the copy from which the cell was recovered did not.
-//! The node reports them when it gives way (PROTOCOL give-way), and they have no effect until an operator
-//! adopts them.
+//! Changes that a node's ledger had, but the copy from which the cell was recovered did not. The node writes them
+//! to a file when it gives way (PROTOCOL give-way).
 //!
 //! The node finds them by a three-way comparison of its own state, the recovered state, and the digests of
 //! their common ancestor.
+//!
+//! covey 2.0.0 *held* these changes in the ledger, until an operator adopted or dropped them. This version proposes
+//! neither step. `hold` and `decide` only apply the entries that 2.0.0 has written.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -26,7 +28,7 @@ const MAX_HELD: usize = 1_000;
 /// A held job with more completions than this is reported without them, so that it fits in an entry.
 const MAX_HELD_COMPLETIONS: usize = 10_000;
 
-/// A change that waits for an operator.
+/// A change that the recovered ledger lacks.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Held {
     pub item: Item,
@@ -72,7 +74,7 @@ pub struct Surplus {
 }
 
 impl Item {
-    /// Returns the name by which an operator adopts or drops the item.
+    /// Returns the name that identifies the item for an operator.
     pub fn name(&self) -> String {
         match self {
             Item::Job(key, _) => key.to_string(),
@@ -120,6 +122,15 @@ impl Item {
 }
 
 impl Held {
+    /// Whether the change may have revoked the access of a user, a token or a node.
+    pub fn may_revoke(&self) -> bool {
+        match self.item {
+            Item::User(..) => self.change != HeldChange::Created,
+            Item::Token(..) | Item::Node(..) => self.change == HeldChange::Removed,
+            _ => false,
+        }
+    }
+
     /// What happened, in one word.
     pub fn verb(&self) -> &'static str {
         match (&self.item, self.change) {
@@ -266,23 +277,14 @@ impl Ledger {
             && self.recoveries.held.get(&held.item.name()).is_none_or(is_newer)
     }
 
-    /// Checks that there is room for another held change.
-    ///
-    /// # Errors
-    /// Returns `conflict` if an operator must first adopt or drop other changes.
-    pub fn check_room_to_hold(&self) -> Result<(), Rejection> {
-        if self.recoveries.held.len() < MAX_HELD {
-            return Ok(());
-        }
-        Err(HeldReason::TooMany.into())
-    }
-
     /// Holds a reported change if it is new. Returns whether the ledger changed.
     pub(crate) fn hold(&mut self, held: &Arc<Held>) -> Result<bool, Rejection> {
         if !self.is_news(held) {
             return Ok(false);
         }
-        self.check_room_to_hold()?;
+        if self.recoveries.held.len() >= MAX_HELD {
+            return Err(HeldReason::TooMany.into());
+        }
         let held = self.without_retired(held);
         let recoveries = Arc::make_mut(&mut self.recoveries);
         // A node that has joined only the other generation may run tasks, too.
@@ -424,8 +426,7 @@ impl Ledger {
 }
 
 fn cannot_adopt(name: &str, why: &str) -> Refusal {
-    let hint = format!("`covey cell recover drop {name}` drops it");
-    Refusal::conflict(format_args!("{name} cannot be adopted: {why}"), &hint)
+    Refusal::conflict(format_args!("{name} cannot be adopted: {why}"), "repeat the change instead")
 }
 
 /// Why the ledger rejects a held change, or its adoption.
@@ -444,7 +445,7 @@ impl HeldReason {
     pub(crate) fn refusal(&self) -> Refusal {
         match self {
             Self::TooMany => {
-                Refusal::conflict(format_args!("{MAX_HELD} changes are held"), "adopt or drop some of them")
+                Refusal::conflict(format_args!("{MAX_HELD} changes are held"), "upgrade all nodes")
             }
             Self::UidTaken { name } => {
                 cannot_adopt(name, "another job has its uid, so its file has to be run again")

@@ -1,6 +1,6 @@
 //! Recovery, in which a surviving node continues the ledger from its own copy under a new cell generation
 //! (PROTOCOL held-tasks, forget-after-commit, unique-recovery, newest-ledger, give-way, unheard-nodes,
-//! spare-authority). The `held` module handles changes that the copy lacked.
+//! spare-authority). The `held_changes` module handles changes that the copy lacked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,11 +67,12 @@ pub struct Recoveries {
     /// The nodes that an operator has declared off in or since the last recovery.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub off: BTreeSet<NodeId>,
-    /// Changes that wait for an operator, by their names.
+    /// The changes that covey 2.0.0 has held, by their names. They stay until the upgrade is finished.
     pub held: BTreeMap<String, Arc<Held>>,
     /// The digests of the changes that were adopted or dropped.
     pub(crate) decided: BTreeSet<u64>,
-    /// Jobs that this ledger has known, although they were created after the index of a recovery.
+    /// Jobs that this ledger has known, although they were created after the index of a recovery. Only a placer
+    /// of covey 2.0.0 reads them.
     pub(crate) known_jobs: BTreeSet<Uid>,
     /// One proof per recovery, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -99,14 +100,13 @@ pub struct Recovery {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoveryStep {
-    /// The node has given way, and has reported its tasks and the changes that only it had.
+    /// The node has given way, and has reported its tasks.
     Returned(NodeId),
     /// An operator declares these nodes to be off.
     Off(BTreeSet<NodeId>),
-    /// A node that has given way reports a change.
+    /// A node that has given way reports a change. Only covey 2.0.0 proposes this.
     Hold(#[schemars(with = "serde_json::Value")] Arc<Held>),
-    /// An operator adopts or drops held changes. The held tasks of `jobs` are stopped unless their job is
-    /// adopted.
+    /// An operator adopts or drops held changes. Only covey 2.0.0 proposes this.
     Decide { names: BTreeSet<String>, adopt: bool, jobs: BTreeSet<Uid> },
 }
 
@@ -114,13 +114,6 @@ impl Recoveries {
     /// Whether the cell was never recovered.
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
-    }
-
-    /// Whether the ledger has ever contained this job from another cell generation. If so, the job's absence
-    /// means that it was deleted.
-    pub fn has_known(&self, job: Uid) -> bool {
-        self.known_jobs.contains(&job)
-            || self.list.iter().any(|recovery| recovery.from == job.cell && job.index <= recovery.index)
     }
 
     /// Returns the recovery at which two ledgers of a cell diverged, or `None` if they have the same

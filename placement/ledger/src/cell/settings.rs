@@ -12,7 +12,7 @@ use crate::{AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Rejec
 /// The valid range of `lost_after_ms`. Shorter values would move tasks after every network glitch, and longer
 /// ones are probably typos.
 const LOST_AFTER_RANGE_MS: std::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
-/// With a shorter `recover_after_ms`, an election or an agent restart could trigger a recovery.
+/// covey 2.0.0 rejects a shorter `recover_after_ms`, and its entries must get the same response here.
 const MIN_RECOVER_AFTER_MS: u64 = 5_000;
 
 /// The cell-wide settings that admins can change.
@@ -51,7 +51,7 @@ pub struct NodeLossSettings {
     pub brake_rate: Option<u32>,
     /// How long a node must be back before spreads are restored.
     pub rebalance_after_ms: Option<u64>,
-    /// How long a node waits without a quorum before it recovers the cell automatically. 0 means never.
+    /// A setting of covey 2.0.0 that has no effect any more.
     pub recover_after_ms: Option<u64>,
 }
 
@@ -62,7 +62,7 @@ impl NodeLossSettings {
             brake_nodes: Some(self.brake_nodes()),
             brake_rate: Some(self.brake_rate()),
             rebalance_after_ms: Some(self.rebalance_after_ms()),
-            recover_after_ms: self.recover_after_ms(),
+            recover_after_ms: None,
         }
     }
 
@@ -79,12 +79,6 @@ impl NodeLossSettings {
     /// How long a node must be back before spreads are restored, in milliseconds.
     pub fn rebalance_after_ms(&self) -> u64 {
         self.rebalance_after_ms.unwrap_or(30_000)
-    }
-
-    /// How many milliseconds a node waits without a quorum before it recovers the cell, or `None` if
-    /// automatic recovery is off.
-    pub fn recover_after_ms(&self) -> Option<u64> {
-        self.recover_after_ms.filter(|ms| *ms > 0)
     }
 }
 
@@ -131,7 +125,7 @@ impl Ledger {
         if node_loss.brake_nodes.is_some_and(|nodes| nodes < 2) {
             return Err(SettingsReason::BrakeNodes.into());
         }
-        if node_loss.recover_after_ms().is_some_and(|ms| ms < MIN_RECOVER_AFTER_MS) {
+        if node_loss.recover_after_ms.is_some_and(|ms| (1..MIN_RECOVER_AFTER_MS).contains(&ms)) {
             return Err(SettingsReason::RecoverAfter.into());
         }
         new.node_loss = NodeLossSettings {

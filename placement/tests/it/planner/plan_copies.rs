@@ -218,14 +218,14 @@ fn what_the_ledger_cannot_know_is_left_alone() {
         let key = model::ids::TaskKey { uid: Uid { cell, index, part: 0 }, index: 0 };
         report(world, key, &job("me", "web"), 1, State::Running)
     };
-    // PROTOCOL unknown-jobs, held-tasks: jobs of a later ledger entry and of a cell before its recovery; and
-    // a deleted one.
-    for (node, cell, index) in [(1, 1, 1_000), (2, 0, 3), (3, 1, 2)] {
+    // PROTOCOL unknown-jobs, held-tasks: jobs of a later ledger entry and of a later cell generation; a deleted
+    // job, and one that a recovery has lost.
+    for (node, cell, index) in [(1, 1, 1_000), (2, 2, 3), (3, 1, 2), (3, 0, 1_000)] {
         let report = stranger(&world, cell, index);
         world.put(node, report);
     }
     let plan = world.plan();
-    assert_eq!(plan.stops.iter().map(|s| s.node.0).collect::<Vec<_>>(), [3]);
+    assert_eq!(plan.stops.iter().map(|s| s.node.0).collect::<Vec<_>>(), [3, 3]);
     assert_eq!(plan.stops[0].reason, "its job was deleted");
     // Their names are in use.
     world.submit("me", "web", json!({}));

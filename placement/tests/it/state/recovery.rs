@@ -123,12 +123,20 @@ fn tasks_of_a_lost_job_are_held_until_the_decision_and_those_of_a_deleted_one_en
     let mut new = after(&recovered(&cell(), 2, 1), "stop ann/db; delete ann/db");
     assert!(matches!(verdict(&new, uid(&old, "db")), Verdict::Unwanted(_)));
     assert_eq!(report(&mut new, &old), ["ann/late created"]);
-    assert!(matches!(verdict(&new, uid(&old, "late")), Verdict::Unmanaged(_)));
+    assert!(matches!(verdict(&new, uid(&old, "late")), Verdict::Unwanted(_)));
     let mut dropped = new.clone();
     decide(&mut dropped, false);
     assert!(matches!(verdict(&dropped, uid(&old, "late")), Verdict::Unwanted(_)));
     decide(&mut new, true);
     assert_eq!(verdict(&new, uid(&old, "late")), Verdict::Wanted);
+}
+
+#[test]
+fn finishing_the_upgrade_removes_the_changes_that_2_0_has_held() {
+    let mut new = recovered(&cell(), 2, 1);
+    assert_eq!(report(&mut new, &after(&cell(), "submit ann/late")), ["ann/late created"]);
+    new.try_command(0, Command::RaiseLevel { level: ledger::level::LEVEL_2_1 }).unwrap();
+    assert!(new.recoveries.held.is_empty());
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn the_second_node_recovers_what_the_only_voter_has_lost() {
     }
     cell.covey("h2", &["recover", "--yes"]).unwrap();
     cell.wait_running("h1", "late", 1, &cell.hosts().unwrap());
-    assert!(!doctor("h1").contains("covey cell recover adopt"), "{}", doctor("h1"));
+    assert!(!doctor("h1").contains("lost-changes.json"), "{}", doctor("h1"));
 
     // Each in turn is the only voter.
     restart("h2", format!("rm {}/data/ledger.redb", cell.dir("h2").display()));

@@ -1,4 +1,4 @@
-use std::{fs, slice::from_ref, thread};
+use std::{collections::BTreeMap, fs, slice::from_ref, thread};
 
 use serde_json::{Value, json};
 
@@ -29,14 +29,21 @@ fn findings(cell: &Cell, host: &str, kind: &str) -> Vec<String> {
     found.map(|finding| finding["text"].as_str().unwrap().to_owned()).collect()
 }
 
-/// Waits until all nodes have returned. Returns the first words of the findings about held changes.
-fn held(cell: &Cell, host: &str) -> Vec<String> {
-    cell.wait_settled(host, &cell.hosts().unwrap());
+/// Waits until all nodes have returned. Returns the lost changes that the nodes have saved, with their values.
+fn lost(cell: &Cell, host: &str) -> BTreeMap<String, Value> {
+    let hosts = cell.hosts().unwrap();
+    cell.wait_settled(host, &hosts);
     cell.wait("all nodes have returned", || findings(cell, host, "unheard").pop().map_or(Ok(()), Err));
-    findings(cell, host, "held")
-        .iter()
-        .map(|text| text.split(" in a part").next().unwrap().to_owned())
-        .collect()
+    let mut all = BTreeMap::new();
+    for host in &hosts {
+        let script =
+            format!("cat {}/data/lost-changes.json 2>/dev/null || echo []", cell.dir(host).display());
+        for lost in serde_json::from_str::<Vec<Value>>(&cell.run_script(host, &script)).unwrap() {
+            let what = format!("{} was {}", lost["name"].as_str().unwrap(), lost["change"].as_str().unwrap());
+            all.insert(what, lost["value"].clone());
+        }
+    }
+    all
 }
 
 /// Recovers the cell, as soon as the host has noticed that the majority is gone.
@@ -83,9 +90,11 @@ fn a_survivor_recovers_the_cell_and_returning_voters_give_way() {
     cell.start_agent("h3").unwrap();
 
     ["h1", "h2"].into_iter().for_each(|host| cell.boot(host, None).unwrap());
-    assert_eq!(held(&cell, "h3"), ["root/late was created", "root/web was changed"]);
-    cell.covey("h1", &["recover", "adopt", "late"]).unwrap();
-    cell.covey("h2", &["recover", "drop", "web"]).unwrap();
+    let changes = lost(&cell, "h3");
+    assert_eq!(Vec::from_iter(changes.keys()), ["root/late was created", "root/web was changed"]);
+    let doctor = cell.run_script("h3", "covey cell doctor || true");
+    assert!(doctor.contains("root/late was created") && doctor.contains("lost-changes.json"), "{doctor}");
+    cell.run("h1", &cell.file("late.json", &changes["root/late was created"].to_string()));
     cell.wait_running("h2", "late", 1, &cell.hosts().unwrap());
     // The old voters vote in the new generation.
     cell.crash("h3").unwrap();
@@ -97,27 +106,21 @@ fn a_survivor_recovers_the_cell_and_returning_voters_give_way() {
 #[testing::needs(root, tools)]
 #[ignore = "slow: run by make long"]
 #[test]
-fn a_recovery_beside_a_live_majority_loses_nothing() {
+fn the_jobs_of_a_live_majority_stop_and_are_saved_after_a_recovery() {
     let cell = Cell::new("recovery-split", 3);
     let alone = cell.others(&[&cell.placer("h1")]).remove(0);
     let rest = cell.others(&[&alone]);
     cell.cut(&[&alone], &[&rest[0], &rest[1]], false).unwrap();
     recover(&cell, &alone, &[]);
     cell.run(&alone, &cell.web_job("new", 1));
-    ["kept", "unwanted"].into_iter().for_each(|job| cell.run(&rest[0], &cell.web_job(job, 1)));
-    let kept = cell.wait_running(&rest[0], "kept", 1, &rest)[&0].pid;
-    let all = containers(&cell);
+    cell.run(&rest[0], &cell.web_job("other", 1));
+    cell.wait_running(&rest[0], "other", 1, &rest);
 
     cell.heal().unwrap();
-    assert_eq!(held(&cell, &alone), ["root/kept was created", "root/unwanted was created"]);
-    assert_eq!(containers(&cell), all, "held tasks go on");
-    cell.covey(&rest[0], &["recover", "adopt", "kept"]).unwrap();
-    cell.covey(&rest[1], &["recover", "drop", "--all"]).unwrap();
-    cell.wait("the dropped task ends", || {
-        Some(containers(&cell).len()).filter(|n| *n == 2).ok_or(String::new())
+    assert_eq!(Vec::from_iter(lost(&cell, &alone).keys()), ["root/other was created"]);
+    cell.wait("the task of the lost job ends", || {
+        Some(containers(&cell).len()).filter(|n| *n == 1).ok_or(String::new())
     });
-    assert_eq!(cell.wait_running(&alone, "kept", 1, &rest)[&0].pid, kept);
-    assert_eq!(held(&cell, &rest[0]), [""; 0]);
 }
 
 /// Two survivors recover the cell at once: first without a connection to each other, then with one.
@@ -142,10 +145,8 @@ fn of_two_recoveries_at_once_one_wins() {
     sides.sort_unstable();
     let [(_, loser), (_, winner)] = sides;
     cell.heal().unwrap();
-    assert_eq!(held(&cell, winner), [format!("root/of-{loser} was created")], "the higher number wins");
-    cell.covey(loser, &["recover", "adopt", "--all"]).unwrap();
-    cell.wait_running("h1", &format!("of-{loser}"), 1, &names(&[loser]));
-    assert_eq!(containers(&cell).len(), 2);
+    let changes = Vec::from_iter(lost(&cell, winner).into_keys());
+    assert_eq!(changes, [format!("root/of-{loser} was created")], "the higher number wins");
 
     ["h1", "h2", "h3"].into_iter().for_each(|host| cell.crash(host).unwrap());
     let won = cell.wait("one of the two recovers the cell", || {
@@ -160,16 +161,16 @@ fn of_two_recoveries_at_once_one_wins() {
 #[testing::needs(root, tools)]
 #[test]
 #[ignore = "slow: run by make long"]
-fn the_second_of_two_nodes_recovers_by_itself_if_it_is_told_to() {
-    let cell = Cell::new("recovery-after", 2);
-    cell.covey("h1", &["cell", "set", "recover-after=5s"]).unwrap();
+fn the_second_of_two_nodes_can_recover_the_cell() {
+    let cell = Cell::new("recovery-of-two", 2);
     cell.run("h1", &cell.web_job("web", 2));
     cell.wait_recoverable("h2");
     cell.crash("h1").unwrap();
+    recover(&cell, "h2", &[]);
     cell.wait_running("h2", "web", 2, &names(&["h2"]));
     assert_eq!(findings(&cell, "h2", "unheard"), ["unreachable since the recovery: h1"]);
     cell.boot("h1", None).unwrap();
-    assert_eq!(held(&cell, "h2"), [""; 0]);
+    assert_eq!(lost(&cell, "h2"), [].into());
     cell.wait_containers("h1", "web", 2);
 }
 
@@ -237,7 +238,7 @@ fn a_node_that_never_voted_recovers_the_cell_with_a_new_authority() {
         cell.refused(host, &[&command[..4], &[&"0".repeat(64)]].concat());
         cell.covey(host, &command).unwrap();
     }
-    assert_eq!(held(&cell, &last), [""; 0]);
+    assert_eq!(lost(&cell, &last), [].into());
     assert_eq!(cell.json(&voters[0], &["cell"]).unwrap()["id"], id);
     // Tokens name the new authority.
     cell.add("h5").unwrap();

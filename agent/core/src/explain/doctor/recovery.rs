@@ -41,23 +41,11 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Problem>) {
         let hint = format!("start them; or, if they are off: covey cell recover --off {}", names.join(","));
         found.push(note(ProblemKind::Unheard, names, text, means, &hint));
     }
-    for (name, held) in &facts.held {
-        let node = facts.name(held.node);
-        let text = format!(
-            "{name} was {} in a part of the ledger that {node} had, but that the recovered ledger lacks",
-            held.verb()
-        );
-        let means = "the change is held: it has no effect, but tasks that it started keep running";
-        let hint = format!("covey cell recover adopt {name}, or covey cell recover drop {name}");
-        found.push(broken(ProblemKind::Held, vec![node], text, means, &hint));
-    }
-    let jobs = facts.examined.values().flat_map(|node| &node.held_jobs).map(ToString::to_string);
-    for name in jobs.filter(|name| !facts.held.contains_key(name)) {
-        let text = format!("tasks of {name} exist, but the recovery has lost their job");
-        let means = "they keep running, are not replaced, and block a new job with the same name";
-        let hint = format!(
-            "wait for a node that has the job; or covey cell recover drop {name}, and run its file again"
-        );
-        found.push(broken(ProblemKind::HeldTasks, Vec::new(), text, means, &hint));
+    for (node, text) in facts.examined.values().filter_map(|node| Some((node, node.lost_changes.clone()?))) {
+        let means =
+            "they have no effect: lost jobs do not run, and whoever had their access revoked has it again";
+        let hint =
+            format!("repeat the changes that you still want, and then delete the file on {}", node.name);
+        found.push(broken(ProblemKind::LostChanges, vec![node.name.clone()], text, means, &hint));
     }
 }

@@ -135,18 +135,10 @@ fn both_sides_of_a_new_authority_are_told_to_trust_it() {
 }
 
 #[test]
-fn held_changes_are_listed_by_name_whichever_node_reported_them() {
-    for reporters in [[1, 2], [2, 1]] {
-        let mut facts = well();
-        for (name, node) in ["root/late", "root/web"].into_iter().zip(reporters) {
-            let item = ledger::Item::Quota(name.into(), BTreeMap::new());
-            let held = Held { item, change: ledger::HeldChange::Created, node: NodeId(node), as_of: (1, 1) };
-            facts.held.insert(name.into(), Arc::new(held));
-        }
-        let found = diagnose(&facts);
-        let names: Vec<_> = found.iter().filter_map(|finding| finding.cause.split(' ').next()).collect();
-        assert_eq!(names, ["root/late", "root/web"]);
-    }
+fn lost_changes_are_reported_for_the_node_that_has_the_file() {
+    let mut facts = well();
+    facts.node(2).lost_changes = Some("user:ann was removed".into());
+    assert_eq!(facts.kinds(), [of("lost_changes", &["n2"])]);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use model::{
     util::text::truncate,
 };
 use placement::{
-    intent::{DesiredJob, HELD, Verdict},
+    intent::{DesiredJob, Verdict},
     plan::is_current,
     view::NodeStatus,
 };
@@ -259,9 +259,6 @@ impl Active {
                 Some(format!("{} has no connection to the placer", node.name))
             }
             NodeStatus::Live if node.is_stopping(report.key, report.generation) => report.reason.clone(),
-            NodeStatus::Live if !self.ledger.recoveries.is_empty() && self.intent.is_held(report.key.uid) => {
-                Some(HELD.into())
-            }
             NodeStatus::Live => {
                 let stuck = self.plan.blocked.get(&report.key);
                 let stuck = stuck.and_then(|all| all.iter().min_by_key(|o| o.reason == Infeasible::Draining));

@@ -10,14 +10,14 @@ use crate::args::{jobs::wait_options::effect_options, values::address::HostPort}
 /// a new cell generation. Tasks keep running. The command shows what may be missing and asks for
 /// confirmation. It is refused while a majority is reachable.
 ///
-/// Nodes that return follow the recovered cell automatically. Changes that only they had are held: `covey
-/// cell doctor` lists them, and you decide with `covey cell recover adopt` or `drop`.
+/// Nodes that return follow the recovered cell automatically. Changes that only they had are saved in a
+/// file on the node, and `covey cell doctor` names that file.
 ///
 /// Unreachable nodes may still be running behind a network failure. Strict singletons therefore restart only
 /// when each such node has returned or was named in --off. You can also use --off later.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey cell recover\n  covey cell recover --yes --off n1,n2\n  covey cell recover adopt web",
+    after_help = "Examples:\n  covey cell recover\n  covey cell recover --yes --off n1,n2",
     args_conflicts_with_subcommands = true
 )]
 pub(crate) struct Recover {
@@ -39,8 +39,6 @@ impl Recover {
     pub(crate) fn action(&self) -> &'static str {
         match self.verb {
             None => "recover the cell",
-            Some(RecoverVerb::Adopt(_)) => "adopt held changes",
-            Some(RecoverVerb::Drop(_)) => "drop held changes",
             Some(RecoverVerb::Trust { .. }) => "trust the new authority",
         }
     }
@@ -49,16 +47,6 @@ impl Recover {
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum RecoverVerb {
-    /// Let held changes take effect
-    #[command(
-        after_help = "Examples:\n  covey cell recover adopt web user:ann\n  covey cell recover adopt --all"
-    )]
-    #[command(args = effect_options())]
-    Adopt(Held),
-    /// Delete held changes, and end their tasks
-    #[command(after_help = "Examples:\n  covey cell recover drop web\n  covey cell recover drop --all")]
-    #[command(args = effect_options())]
-    Drop(Held),
     /// Make this node trust the cell's new certificate authority
     ///
     /// `covey cell recover --new-authority` prints this command. A node that has missed `covey cell rotate` needs a new token instead of
@@ -78,14 +66,4 @@ pub(crate) enum RecoverVerb {
         #[arg(long, value_name = "TOKEN", conflicts_with = "fingerprint")]
         token: Option<String>,
     },
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Held {
-    /// Names as `covey cell doctor` shows them
-    #[arg(value_name = "NAME", required_unless_present = "all")]
-    pub(crate) names: Vec<String>,
-    /// All held changes
-    #[arg(long, conflicts_with = "names")]
-    pub(crate) all: bool,
 }

@@ -10,7 +10,7 @@ use api::{
 use model::error::ErrorCode;
 
 use crate::{
-    args::cell::recovery::{Held, Recover, RecoverVerb},
+    args::cell::recovery::{Recover, RecoverVerb},
     failure::Failure,
     output::{self, printable},
     session::Session,
@@ -19,8 +19,6 @@ use crate::{
 pub(crate) async fn recover(args: Recover, session: &Session) -> Result<(), Failure> {
     let Recover { verb, yes, off, new_authority } = args;
     match verb {
-        Some(RecoverVerb::Adopt(held)) => resolve(Resolution::Adopt, held, session).await,
-        Some(RecoverVerb::Drop(held)) => resolve(Resolution::Drop, held, session).await,
         Some(RecoverVerb::Trust { .. }) if !session.is_local() => {
             Err(Failure::local_only("`covey cell recover trust` changes the node on which it runs"))
         }
@@ -37,7 +35,7 @@ pub(crate) async fn recover(args: Recover, session: &Session) -> Result<(), Fail
                 Err(Failure::Refused(refusal))
                     if refusal.code == ErrorCode::HasMajority && !off.is_empty() =>
                 {
-                    resolve(Resolution::Off, Held { names: off, all: false }, session).await
+                    session.show(calls::Resolve { verb: Resolution::Off, names: off }, output::resolved).await
                 }
                 done => done,
             }
@@ -68,9 +66,4 @@ pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
         "y" | "yes" => Ok(()),
         _ => Err(Failure::new(ErrorCode::Interrupted, "it was not confirmed; nothing has changed", None)),
     }
-}
-
-async fn resolve(verb: Resolution, held: Held, session: &Session) -> Result<(), Failure> {
-    let done = session.ask(calls::Resolve { verb, names: held.names, all: held.all }).await?;
-    session.out.print(&done, |done| output::resolved(verb, done))
 }

@@ -2,10 +2,7 @@
 
 use std::time::SystemTime;
 
-use api::{
-    documents::cell::recovery::{Recovered, Resolved},
-    recovery::Resolution,
-};
+use api::documents::cell::recovery::{Recovered, Resolved};
 
 use crate::output::{first_names, joined, text, units::age};
 
@@ -61,15 +58,12 @@ pub(crate) fn recovered(done: &Recovered) -> String {
     all
 }
 
-/// What an operator has decided after a recovery.
-pub(crate) fn resolved(verb: Resolution, done: &Resolved) -> String {
+/// The nodes that an operator has declared off after a recovery.
+pub(crate) fn resolved(done: &Resolved) -> String {
     let names = joined(&done.names, ", ");
     let unheard = first_names(&done.unheard, MAX_LISTED_NODES);
-    match verb {
-        Resolution::Off if unheard.is_empty() => format!("{names}: off; strict singletons wait for no node"),
-        Resolution::Off => format!("{names}: off; strict singletons still wait for {unheard}"),
-        _ if done.names.is_empty() => "nothing is held".to_owned(),
-        Resolution::Adopt => format!("adopted {names}"),
-        Resolution::Drop => format!("dropped {names}"),
+    if unheard.is_empty() {
+        return format!("{names}: off; strict singletons wait for no node");
     }
+    format!("{names}: off; strict singletons still wait for {unheard}")
 }

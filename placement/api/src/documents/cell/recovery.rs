@@ -32,11 +32,11 @@ pub struct Recovered {
     pub lost_secrets: Vec<String>,
 }
 
-/// The output of `covey cell recover adopt`, `covey cell recover drop`, and `covey cell recover --off` after a recovery.
+/// The output of `covey cell recover --off` after a recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Resolved {
-    /// The nodes or changes that were resolved.
+    /// The nodes that were declared off.
     pub names: Vec<String>,
     /// Names of the nodes that strict singletons still wait for.
     pub unheard: Vec<String>,
