@@ -6,7 +6,6 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::{Activation, CellId, NodeId, Principal},
 };
-use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Cell, Command, Completion, Entry, Ledger, Rejection,
@@ -79,7 +78,7 @@ impl Ledger {
             return self.create_cell(cell, name, *generation);
         }
         let Some(cell) = &self.cell else {
-            return Err(CellReason::NotCreated.into());
+            return Err(Refusal::invalid("the cell does not exist yet").into());
         };
         let node = entry.request.as_ref().and_then(|stamp| stamp.node);
         let at = Context { index, cell: cell.generation, ms: entry.at_ms, by, node, part: 0, parsed };
@@ -116,7 +115,10 @@ impl Ledger {
         let new = Cell { id: id.clone(), name: name.into(), generation };
         match &self.cell {
             Some(cell) if *cell == new => Ok(UNCHANGED),
-            Some(cell) => Err(CellReason::OtherCell { name: cell.name.clone() }.into()),
+            Some(cell) => {
+                let hint = "use another data directory for another cell";
+                Err(Refusal::conflict(format_args!("this is the cell {} already", cell.name), hint).into())
+            }
             None => {
                 self.cell = Some(new);
                 Ok(CHANGED)
@@ -126,10 +128,12 @@ impl Ledger {
 
     pub(crate) fn activate(&mut self, at: &Context<'_>, node: NodeId) -> Result<Answer, Rejection> {
         if !self.roster.contains_key(&node) {
-            return Err(CellReason::PlacerNotInRoster { node }.into());
+            let message = format_args!("the node {node} is not in the roster: it cannot be the placer");
+            return Err(Refusal::new(ErrorCode::NotFound, message, None).into());
         }
         if self.is_worker(node) {
-            return Err(CellReason::PlacerIsWorker { node }.into());
+            let message = format_args!("the node {node} is a worker: it cannot be the placer");
+            return Err(Refusal::new(ErrorCode::Denied, message, None).into());
         }
         self.activation = Activation { cell: at.cell, index: at.index };
         self.placer = Some(node);
@@ -160,46 +164,8 @@ impl Ledger {
 impl Rejection {
     /// The only voter accepts no entries, because it has lost some that the node `name` still has.
     pub fn lost_changes(name: String) -> Rejection {
-        CellReason::LostChanges { name }.into()
-    }
-}
-
-/// Why the ledger rejects an entry about the cell or its placer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum CellReason {
-    NotCreated,
-    OtherCell { name: String },
-    PlacerNotInRoster { node: NodeId },
-    PlacerIsWorker { node: NodeId },
-    LostChanges { name: String },
-}
-
-impl CellReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::NotCreated => Refusal::invalid("the cell does not exist yet"),
-            Self::OtherCell { name } => {
-                let hint = "use another data directory for another cell";
-                Refusal::conflict(format_args!("this is the cell {} already", name), hint)
-            }
-            Self::PlacerNotInRoster { node } => {
-                let message = format_args!("the node {node} is not in the roster: it cannot be the placer");
-                Refusal::new(ErrorCode::NotFound, message, None)
-            }
-            Self::PlacerIsWorker { node } => {
-                let message = format_args!("the node {node} is a worker: it cannot be the placer");
-                Refusal::new(ErrorCode::Denied, message, None)
-            }
-            Self::LostChanges { name } => {
-                let message =
-                    format_args!("the ledger of the only voter has lost changes that {name} still has");
-                Refusal::new(
-                    ErrorCode::Conflict,
-                    message,
-                    Some(&format!("run `covey cell recover` on {name}")),
-                )
-            }
-        }
+        let message = format_args!("the ledger of the only voter has lost changes that {name} still has");
+        Refusal::new(ErrorCode::Conflict, message, Some(&format!("run `covey cell recover` on {name}")))
+            .into()
     }
 }

@@ -65,7 +65,12 @@ impl Ledger {
         if entry.level <= self.level {
             return Ok(());
         }
-        Err(LevelReason::TooLow { needed: entry.level, present: self.level }.into())
+        let message = format_args!(
+            "this needs ledger level {}, and the cell has level {}: its upgrade is not finished",
+            entry.level, self.level
+        );
+        let hint = "upgrade all nodes, then run: covey cell upgrade --finish";
+        Err(Refusal::new(ErrorCode::Unsupported, message, Some(hint)).into())
     }
 
     pub(crate) fn raise_level(&mut self, level: u32) -> Answer {
@@ -78,27 +83,5 @@ impl Ledger {
             Arc::make_mut(&mut self.recoveries).held.clear();
         }
         CHANGED
-    }
-}
-
-/// Why the ledger rejects an entry because of its level.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum LevelReason {
-    TooLow { needed: u32, present: u32 },
-}
-
-impl LevelReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::TooLow { needed, present } => {
-                let message = format_args!(
-                    "this needs ledger level {}, and the cell has level {}: its upgrade is not finished",
-                    needed, present
-                );
-                let hint = "upgrade all nodes, then run: covey cell upgrade --finish";
-                Refusal::new(ErrorCode::Unsupported, message, Some(hint))
-            }
-        }
     }
 }

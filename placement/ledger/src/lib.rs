@@ -1,10 +1,9 @@
 //! The ledger's state machine: the replicated record of what users have requested. Applying an entry is
 //! deterministic, so every voter computes the same state and the same response.
 //!
-//! This file defines the three types that bring all features together: the state ([`Ledger`]), the changes
-//! ([`Command`]), and the reasons to reject a change ([`Rejection`]). Start reading at [`Ledger::apply`]. The
-//! rules are in `jobs`, `volumes`, `access` (users, rights and quota), `addons` (secrets, domains, alerts and
-//! backups) and `cell` (members, settings, upgrades and recovery).
+//! This file defines the two types that bring all features together: the state ([`Ledger`]) and the changes
+//! ([`Command`]). Start reading at [`Ledger::apply`]. The rules are in `jobs`, `volumes`, `access` (users, rights and
+//! quota), `addons` (secrets, domains, alerts and backups) and `cell` (members, settings, upgrades and recovery).
 //!
 //! This crate must not know how entries are replicated or where tasks are placed. It has no I/O and no clock.
 #![forbid(unsafe_code)]
@@ -20,6 +19,7 @@ mod entry_format;
 mod jobs;
 pub mod level;
 mod pairs;
+mod rejection;
 mod requests;
 mod role;
 mod volumes;
@@ -27,7 +27,6 @@ mod wording;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    fmt,
     sync::Arc,
 };
 
@@ -44,44 +43,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    access::{
-        allowed::AllowReason,
-        api_tokens::ApiTokenReason,
-        bounds::BoundsReason,
-        grants::GrantReason,
-        principals::{AccessReason, NewToken},
-        quota::QuotaReason,
-        removal::RemovalReason,
-    },
-    addons::{
-        alerts::{
-            ReceiverReason,
-            rules::{RuleReason, level_of_rules},
-        },
-        backups::BackupReason,
-        domains::DomainReason,
-        secrets::SecretReason,
-    },
+    access::principals::NewToken,
+    addons::alerts::rules::level_of_rules,
     answer::{UNCHANGED, store},
-    apply::CellReason,
-    cell::{
-        freeze::FreezeReason, held_changes::HeldReason, network::NetworkReason, recovery::RecoveryReason,
-        restore::RestoreReason, roster::RosterReason, rotation::RotationReason, settings::SettingsReason,
-        upgrades::UpgradeReason, workers::WorkerReason,
-    },
     context::Context,
-    jobs::{
-        allocs::AllocReason,
-        change::JobReason,
-        leases::LeaseReason,
-        published::PortReason,
-        schedule::ScheduleReason,
-        submit_all::SubmissionReason,
-        summary::SummaryReason,
-        update::{VersionReason, verbs::UpdateReason},
-    },
-    level::{LevelReason, TEST_LABEL, TEST_LEVEL},
-    volumes::{VolumeReason, mirrors::MirrorReason},
+    level::{TEST_LABEL, TEST_LEVEL},
 };
 
 pub use crate::{
@@ -144,6 +110,7 @@ pub use crate::{
         system::{NodeUse, SystemNodes},
         update::{StuckTask, Update, UpdateCause, UpdateState, UpdateStep, UpdateVerb},
     },
+    rejection::Rejection,
     role::Role,
     volumes::{
         VolumeChange, VolumeCopy, VolumeRecord, VolumeStep, VolumeUpdate, Volumes,
@@ -746,8 +713,7 @@ impl Ledger {
             Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
             Command::Grant { principal, give, take } => self.change_rights(at, principal, give, take),
             Command::Set { lost_after_ms, range, node_loss, domains, logs } => {
-                let log_forwarding =
-                    self.changed_log_forwarding(logs, at.ms).map_err(SettingsReason::Logs)?;
+                let log_forwarding = self.changed_log_forwarding(logs, at.ms)?;
                 self.set(*lost_after_ms, *range, *node_loss, domains, log_forwarding)
             }
             Command::Freeze { for_ms } => self.begin_freeze(at, *for_ms),
@@ -817,89 +783,5 @@ impl Ledger {
             }
             _ => Ok(()),
         }
-    }
-}
-
-/// The reason why the ledger has rejected an entry, as the ledger stores it.
-///
-/// The ledger remembers its response to each request, and all voters must store the same state. So it stores a
-/// reason with its data, and the node that responds turns the reason into a [`Refusal`]. A message can then be
-/// reworded without a new ledger level. Each feature declares its reasons at the end of its own module.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Rejection(#[schemars(with = "Value")] Box<Reason>);
-
-/// Combines the reasons of all features, so that `?` and `into` turn each of them into a [`Rejection`].
-macro_rules! reasons {
-    ($($feature:ident($reason:ty),)*) => {
-        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-        #[serde(rename_all = "snake_case")]
-        enum Reason {
-            $($feature($reason),)*
-        }
-
-        impl Rejection {
-            /// Returns the error code, the message and the hint for the user.
-            pub fn refusal(&self) -> Refusal {
-                match &*self.0 {
-                    $(Reason::$feature(reason) => reason.refusal(),)*
-                }
-            }
-        }
-
-        $(impl From<$reason> for Rejection {
-            fn from(reason: $reason) -> Rejection {
-                Rejection(Box::new(Reason::$feature(reason)))
-            }
-        })*
-    };
-}
-
-reasons! {
-    Access(AccessReason),
-    Alloc(AllocReason),
-    Allow(AllowReason),
-    ApiToken(ApiTokenReason),
-    Backup(BackupReason),
-    Bounds(BoundsReason),
-    Cell(CellReason),
-    Domain(DomainReason),
-    Freeze(FreezeReason),
-    Grant(GrantReason),
-    Held(HeldReason),
-    Job(JobReason),
-    Lease(LeaseReason),
-    Level(LevelReason),
-    Mirror(MirrorReason),
-    Port(PortReason),
-    Quota(QuotaReason),
-    Receiver(ReceiverReason),
-    Recovery(RecoveryReason),
-    Removal(RemovalReason),
-    Restore(RestoreReason),
-    Network(NetworkReason),
-    Roster(RosterReason),
-    Rotation(RotationReason),
-    Rule(RuleReason),
-    Schedule(ScheduleReason),
-    Secret(SecretReason),
-    Settings(SettingsReason),
-    Submission(SubmissionReason),
-    Summary(SummaryReason),
-    Update(UpdateReason),
-    Upgrade(UpgradeReason),
-    Version(VersionReason),
-    Volume(VolumeReason),
-    Worker(WorkerReason),
-}
-
-impl From<Rejection> for Refusal {
-    fn from(rejection: Rejection) -> Refusal {
-        rejection.refusal()
-    }
-}
-
-impl fmt::Display for Rejection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.refusal().message)
     }
 }

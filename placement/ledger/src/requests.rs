@@ -10,7 +10,7 @@ pub(crate) const MAX_REQUESTS_PER_PRINCIPAL: usize = 1024;
 pub(crate) const MAX_PRINCIPALS: usize = 256;
 
 impl Ledger {
-    /// Returns the original response if this request was already applied.
+    /// Returns the original response if this request was already applied. A rejection has only its error code.
     pub fn previous_answer(&self, stamp: &RequestStamp) -> Option<&Answer> {
         let mine = self.requests.get(&stamp.principal.account())?;
         mine.iter().rev().find(|known| known.id == stamp.id).map(|known| &known.answer)
@@ -19,7 +19,11 @@ impl Ledger {
     pub(crate) fn remember(&mut self, index: u64, stamp: &RequestStamp, answer: &Answer) {
         debug_assert!(self.previous_answer(stamp).is_none(), "a request is executed at most once");
         let mine = Arc::make_mut(self.requests.entry(stamp.principal.account()).or_default());
-        mine.push_back(Arc::new(AnsweredRequest { id: stamp.id.clone(), index, answer: answer.clone() }));
+        let answer = match answer {
+            Answer::Refused(rejection) => Answer::Refused(rejection.without_details()),
+            done => done.clone(),
+        };
+        mine.push_back(Arc::new(AnsweredRequest { id: stamp.id.clone(), index, answer }));
         if mine.len() > MAX_REQUESTS_PER_PRINCIPAL {
             mine.pop_front();
         }

@@ -352,7 +352,10 @@ impl Ledger {
     }
 
     fn volume_record(&self, key: &VolumeKey) -> Result<VolumeRecord, Rejection> {
-        let missing = || VolumeReason::NotFound { key: key.clone() }.into();
+        let missing = || {
+            Refusal::not_found(format_args!("{key} has no volumes"), "`covey volume ls` lists all volumes")
+                .into()
+        };
         self.volumes.get(key).cloned().ok_or_else(missing)
     }
 
@@ -474,19 +477,23 @@ impl Ledger {
     ) -> Result<Answer, Rejection> {
         let record = self.volume_record(from)?;
         if from.job.owner != to.job.owner || !is_label(&to.job.name) {
-            return Err(VolumeReason::BadTarget { to: to.clone(), owner: from.job.owner.clone() }.into());
+            return Err(Refusal::invalid(format_args!("{to} is not a task of {}", from.job.owner)).into());
         }
         // The jobs of a Compose file are called STACK-SERVICE.
         let stack = record.stack.clone().filter(|stack| to.job.name.starts_with(&format!("{stack}-")));
         // Services that share the volumes of a stack find them again, as long as the volumes stay in the stack.
         if let Some(user) = self.user_of_volumes(from).filter(|user| user == from || stack.is_none()) {
-            return Err(VolumeReason::InUse { user }.into());
+            let message = format_args!("{user} uses these volumes, and would start again with empty ones");
+            return Err(Refusal::conflict(message, &format!("stop it first: covey stop {user}")).into());
         }
         if self.volumes.get(to).is_some_and(|record| record.copy.node != VolumeCopy::NOT_RESTORED) {
-            return Err(VolumeReason::TargetHasVolumes { to: to.clone() }.into());
+            let hint = format!("set them aside first: covey stop {to} && covey volume start-empty {to}");
+            return Err(Refusal::conflict(format_args!("{to} has volumes already"), &hint).into());
         }
         if let Some(node) = self.volumes.renaming_nodes(to).find(|node| *node == record.copy.node) {
-            return Err(VolumeReason::StillRenaming { to: to.clone(), node: self.member_name(node) }.into());
+            let message =
+                format_args!("{} has not set aside the earlier volumes of {to} yet", self.member_name(node));
+            return Err(Refusal::conflict(message, "repeat the command when that node is running").into());
         }
         self.volumes.records.remove(from);
         let record = VolumeRecord { stack, set_aside_from: None, revision: at.index, ..record };
@@ -579,43 +586,5 @@ impl Ledger {
         let is_only_copy = |record: &VolumeRecord| record.mirror.as_ref().is_none_or(|it| !it.pair.in_sync);
         let on_node = self.volumes.on_node(node);
         on_node.iter().filter(|(_, record)| is_only_copy(record)).map(|(key, _)| key.to_string()).collect()
-    }
-}
-
-/// Why the ledger rejects a change of volumes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum VolumeReason {
-    NotFound { key: VolumeKey },
-    BadTarget { to: VolumeKey, owner: String },
-    InUse { user: VolumeKey },
-    TargetHasVolumes { to: VolumeKey },
-    StillRenaming { to: VolumeKey, node: String },
-}
-
-impl VolumeReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::NotFound { key } => Refusal::not_found(
-                format_args!("{key} has no volumes"),
-                "`covey volume ls` lists all volumes",
-            ),
-            Self::BadTarget { to, owner } => {
-                Refusal::invalid(format_args!("{to} is not a task of {}", owner))
-            }
-            Self::InUse { user } => {
-                let message =
-                    format_args!("{user} uses these volumes, and would start again with empty ones");
-                Refusal::conflict(message, &format!("stop it first: covey stop {user}"))
-            }
-            Self::TargetHasVolumes { to } => {
-                let hint = format!("set them aside first: covey stop {to} && covey volume start-empty {to}");
-                Refusal::conflict(format_args!("{to} has volumes already"), &hint)
-            }
-            Self::StillRenaming { to, node } => {
-                let message = format_args!("{} has not set aside the earlier volumes of {to} yet", node);
-                Refusal::conflict(message, "repeat the command when that node is running")
-            }
-        }
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use model::{error::Refusal, ids::JobKey, job::document::StoredJob, util::text::nearest};
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{Ledger, ROOT, Rejection};
@@ -21,12 +20,15 @@ impl Ledger {
                 let known = cached.get_or_insert_with(|| self.known_owners());
                 if !known.contains(owner.as_str()) {
                     let names: Vec<&str> = known.iter().copied().collect();
-                    let similar = nearest(owner, &names).map(String::from);
-                    return Err(AllowReason::UnknownOwner {
-                        job: job.clone(),
-                        owner: owner.clone(),
-                        similar,
-                    }
+                    let similar = nearest(owner, &names);
+                    let guess = similar.map(|name| format!("did you mean `{name}`? ")).unwrap_or_default();
+                    let hint = format!(
+                        "{guess}a user is known after their first login, and a team after its first job; a stack is written as OWNER/STACK"
+                    );
+                    return Err(Refusal::invalid(format_args!(
+                        "job {job} allows `{owner}`, but this cell has no such owner"
+                    ))
+                    .with_hint(&hint)
                     .into());
                 }
             }
@@ -52,23 +54,4 @@ impl Ledger {
 
 fn allowed_owners(document: &Value) -> BTreeSet<String> {
     StoredJob::new(document).allowed().iter().filter_map(|entry| entry.owner().map(String::from)).collect()
-}
-
-/// Why the ledger rejects a job's `allow`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum AllowReason {
-    UnknownOwner { job: JobKey, owner: String, similar: Option<String> },
-}
-
-impl AllowReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        let Self::UnknownOwner { job, owner, similar } = self;
-        let guess = similar.as_ref().map(|name| format!("did you mean `{name}`? ")).unwrap_or_default();
-        let hint = format!(
-            "{guess}a user is known after their first login, and a team after its first job; a stack is written as OWNER/STACK"
-        );
-        Refusal::invalid(format_args!("job {job} allows `{owner}`, but this cell has no such owner"))
-            .with_hint(&hint)
-    }
 }

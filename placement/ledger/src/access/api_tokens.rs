@@ -10,8 +10,9 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::grants::{too_many_rights, unknown_right, unknown_user};
 use super::{
-    grants::{ADMIN_JOBS, BAND, GrantReason, JOBS, MAX_RIGHTS, READ_JOBS, covered, is_right},
+    grants::{ADMIN_JOBS, BAND, JOBS, MAX_RIGHTS, READ_JOBS, covered, is_right},
     principals::NewToken,
 };
 use crate::{Answer, Ledger, Rejection, Role, TokenRecord, context::Context, wording::excerpt};
@@ -50,14 +51,21 @@ impl Ledger {
     ) -> Result<Answer, Rejection> {
         // Nodes still accept the old key, whose thief could forge a certificate for the new token.
         if self.running_rotation().is_some() {
-            return Err(ApiTokenReason::DuringRotation.into());
+            return Err(Refusal::conflict(
+                "the cell is rotating its authority",
+                "create the API token when the rotation has finished",
+            )
+            .into());
         }
         let mut names = [&token.name, &token.owner].into_iter().chain(&token.stack);
         if let Some(name) = names.find(|name| !is_label(name)) {
-            return Err(ApiTokenReason::BadName { name: excerpt(name) }.into());
+            let name = excerpt(name);
+            return Err(Refusal::invalid(format!("`{name}` is not a valid name"))
+                .with_hint("a lower-case letter, then lower-case letters, digits or `-`, at most 63")
+                .into());
         }
         if self.removed_users.contains(&Principal(token.owner.clone())) {
-            return Err(GrantReason::UnknownUser { name: token.owner.clone() }.into());
+            return Err(unknown_user(&token.owner).into());
         }
         self.check_token_rights(token)?;
         // Without a name and without uses, the record admits neither a user nor a node.
@@ -72,18 +80,28 @@ impl Ledger {
 
     fn check_token_rights(&self, token: &ApiToken) -> Result<(), Rejection> {
         if token.rights.len() > MAX_RIGHTS {
-            return Err(GrantReason::TooManyRights.into());
+            return Err(too_many_rights().into());
         }
         for right in &token.rights {
             if !is_right(right) {
-                return Err(GrantReason::UnknownRight { bad: excerpt(right) }.into());
+                return Err(unknown_right(&excerpt(right)).into());
             }
             if right.starts_with(JOBS) || right == ADMIN_JOBS || right == READ_JOBS {
-                return Err(ApiTokenReason::OtherOwners { right: excerpt(right) }.into());
+                let right = excerpt(right);
+                return Err(Refusal::invalid(format!(
+                    "an API token acts for one owner, so it cannot have `{right}`"
+                ))
+                .with_hint("create a token for each owner with --owner")
+                .into());
             }
             if !self.owner_passes_on(&token.owner, right) {
                 let owner = token.owner.clone();
-                return Err(ApiTokenReason::OwnerLacks { owner, right: excerpt(right) }.into());
+                let right = excerpt(right);
+                return Err(Refusal::conflict(
+                    format!("the token cannot have `{right}`, because its owner `{owner}` lacks that right"),
+                    &format!("grant it first: covey user grant {owner} {right}"),
+                )
+                .into());
             }
         }
         Ok(())
@@ -145,35 +163,4 @@ impl Ledger {
 
 pub(super) fn revoked(principal: &Principal) -> Refusal {
     Refusal::denied(format!("the API token `{}` was revoked", principal.name()), NEW_TOKEN_HINT)
-}
-
-/// Why the ledger rejects a new API token.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum ApiTokenReason {
-    DuringRotation,
-    BadName { name: String },
-    OtherOwners { right: String },
-    OwnerLacks { owner: String, right: String },
-}
-
-impl ApiTokenReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::DuringRotation => Refusal::conflict(
-                "the cell is rotating its authority",
-                "create the API token when the rotation has finished",
-            ),
-            Self::BadName { name } => Refusal::invalid(format!("`{name}` is not a valid name"))
-                .with_hint("a lower-case letter, then lower-case letters, digits or `-`, at most 63"),
-            Self::OtherOwners { right } => {
-                Refusal::invalid(format!("an API token acts for one owner, so it cannot have `{right}`"))
-                    .with_hint("create a token for each owner with --owner")
-            }
-            Self::OwnerLacks { owner, right } => Refusal::conflict(
-                format!("the token cannot have `{right}`, because its owner `{owner}` lacks that right"),
-                &format!("grant it first: covey user grant {owner} {right}"),
-            ),
-        }
-    }
 }

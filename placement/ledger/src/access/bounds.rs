@@ -79,17 +79,26 @@ impl Ledger {
         let index = self.update_index().owner(owner);
         let now = index.share(self.roster.len());
         let most = self.bounds_of(owner);
-        let owner = excerpt(owner);
         let reason = if now.jobs > was.jobs.max(most.jobs) {
-            BoundsReason::Jobs { owner, most: most.jobs.max(was.jobs) }
+            let message = format!("`{owner}` has {} jobs, which is the maximum", most.jobs.max(was.jobs));
+            over_bounds(owner, &message, "`covey stop JOB` ends one", "jobs=N")
         } else if now.tasks > was.tasks.max(most.tasks) {
-            BoundsReason::Tasks { owner, now: now.tasks, most: most.tasks }
+            let message = format!(
+                "the jobs of `{owner}` would have {} tasks; the maximum is {}",
+                now.tasks, most.tasks
+            );
+            over_bounds(owner, &message, "reduce a count with `covey scale`", "tasks=N")
         } else if now.ledger_bytes > was.ledger_bytes.max(most.ledger_bytes) {
-            BoundsReason::LedgerBytes { owner, now: now.ledger_bytes, most: most.ledger_bytes }
+            let now = now.ledger_bytes.div_ceil(1024);
+            let most = format_bytes(most.ledger_bytes);
+            let message =
+                format!("the jobs of `{owner}` would take {now}KiB of the ledger; the maximum is {most}");
+            over_bounds(owner, &message, "`covey stop JOB` and `covey rm JOB` free some space", "ledger=SIZE")
         } else if now.jobs > was.jobs
             && now.jobs + index.ended.len() as u64 > most.jobs.saturating_add(MAX_KEPT_JOBS)
         {
-            BoundsReason::EndedJobs { owner }
+            let message = format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs");
+            over_bounds(owner, &message, "`covey rm JOB` deletes one", "jobs=N")
         } else {
             return Ok(());
         };
@@ -103,7 +112,7 @@ impl Ledger {
         let ceilings = new.ceilings.or(kept);
         let changes_ceilings = ceilings != old_ceilings;
         if changes_ceilings && self.ceilings.len() >= MAX_OWNERS && !self.ceilings.contains_key(owner) {
-            return Err(BoundsReason::TooManyOwners.into());
+            return Err(too_many_owners().into());
         }
         let old = self.bounds_of(owner);
         let new = Share {
@@ -116,7 +125,7 @@ impl Ledger {
         } else if self.bounds.len() < MAX_OWNERS || self.bounds.contains_key(owner) {
             self.bounds.insert(owner.into(), new);
         } else {
-            return Err(BoundsReason::TooManyOwners.into());
+            return Err(too_many_owners().into());
         }
         if ceilings == Ceilings::default() {
             self.ceilings.remove(owner);
@@ -131,91 +140,18 @@ impl Ledger {
 pub(crate) fn check_owner(owner: &str) -> Result<(), Rejection> {
     match name::is_label(owner) {
         true => Ok(()),
-        false => Err(BoundsReason::BadOwner { owner: excerpt(owner) }.into()),
+        false => {
+            Err(Refusal::invalid(format_args!("`{}` cannot own jobs", excerpt(owner).escape_debug())).into())
+        }
     }
 }
 
 /// Adds to `hint` how an admin can raise the quota, with an `option` such as `jobs=N`.
-fn over_bounds(owner: &str, message: &str, hint: &str, option: &str) -> Refusal {
+pub(super) fn over_bounds(owner: &str, message: &str, hint: &str, option: &str) -> Refusal {
     let hint = format!("{hint}; an admin can allow more: covey user quota set {owner} {option}");
     Refusal::over_quota(message, &hint)
 }
 
-/// Why the ledger rejects a change because of an owner's bounds.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum BoundsReason {
-    Jobs { owner: String, most: u64 },
-    Tasks { owner: String, now: u64, most: u64 },
-    LedgerBytes { owner: String, now: u64, most: u64 },
-    EndedJobs { owner: String },
-    TooManyOwners,
-    BadOwner { owner: String },
-    SmallerVolume { job: JobKey, name: String, was: u64 },
-    MirrorAboveCeiling { job: JobKey, bytes: u64, most: u64 },
-    VolumeAboveCeiling { job: JobKey, name: String, size: u64, most: u64 },
-}
-
-impl BoundsReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::Jobs { owner, most } => {
-                let message = format!("`{owner}` has {} jobs, which is the maximum", most);
-                over_bounds(owner, &message, "`covey stop JOB` ends one", "jobs=N")
-            }
-            Self::Tasks { owner, now, most } => {
-                let message =
-                    format!("the jobs of `{owner}` would have {} tasks; the maximum is {}", now, most);
-                over_bounds(owner, &message, "reduce a count with `covey scale`", "tasks=N")
-            }
-            Self::LedgerBytes { owner, now, most } => {
-                let now = now.div_ceil(1024);
-                let most = format_bytes(*most);
-                let message =
-                    format!("the jobs of `{owner}` would take {now}KiB of the ledger; the maximum is {most}");
-                over_bounds(
-                    owner,
-                    &message,
-                    "`covey stop JOB` and `covey rm JOB` free some space",
-                    "ledger=SIZE",
-                )
-            }
-            Self::EndedJobs { owner } => {
-                let message = format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs");
-                over_bounds(owner, &message, "`covey rm JOB` deletes one", "jobs=N")
-            }
-            Self::SmallerVolume { job, name, was } => {
-                let was = format_bytes(*was);
-                Refusal::invalid(format_args!("the volume `{name}` of {job} cannot shrink below {was}"))
-                    .with_hint(
-                        "keep its `size`, or copy the data into a smaller volume with another name; \
-                         if the volume was never created, stop and remove the job, and then submit it again",
-                    )
-            }
-            Self::MirrorAboveCeiling { job, bytes, most } => {
-                let size = format_bytes(*bytes);
-                let most = format_bytes(*most);
-                let owner = &job.owner;
-                Refusal::invalid(format_args!(
-                    "the mirrored volumes of {job} need {size}, but `{owner}` may use only {most} on each node"
-                ))
-                .with_hint("give each named volume a smaller `size`, or ask an admin to raise the limit")
-            }
-            Self::VolumeAboveCeiling { job, name, size, most } => {
-                let owner = &job.owner;
-                let size = format_bytes(*size);
-                let most = format_bytes(*most);
-                let message = format!(
-                    "the volume `{name}` of {job} needs {size}, but `{owner}` may use only {most} on each node"
-                );
-                over_bounds(owner, &message, "choose a smaller `size`", "node-disk=SIZE")
-            }
-            Self::TooManyOwners => {
-                Refusal::invalid(format_args!("at most {MAX_OWNERS} owners can have their own quotas"))
-            }
-            Self::BadOwner { owner } => {
-                Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug()))
-            }
-        }
-    }
+fn too_many_owners() -> Refusal {
+    Refusal::invalid(format_args!("at most {MAX_OWNERS} owners can have their own quotas"))
 }

@@ -11,7 +11,6 @@ use model::{
         name,
     },
 };
-use serde::{Deserialize, Serialize};
 
 use crate::{Answer, Ledger, Rejection, Role, answer::store, wording::excerpt};
 
@@ -195,16 +194,16 @@ impl Ledger {
         take: &BTreeSet<String>,
     ) -> Result<Answer, Rejection> {
         if let Some(bad) = give.iter().find(|right| !is_right(right)) {
-            return Err(GrantReason::UnknownRight { bad: excerpt(bad) }.into());
+            return Err(unknown_right(&excerpt(bad)).into());
         }
         let Some(record) = self.principals.get_mut(principal) else {
-            return Err(GrantReason::UnknownUser { name: excerpt(&principal.0) }.into());
+            return Err(unknown_user(&excerpt(&principal.0)).into());
         };
         let mut rights = record.grants.clone();
         rights.retain(|right| !take.contains(right));
         rights.extend(give.iter().cloned());
         if rights.len() > MAX_RIGHTS {
-            return Err(GrantReason::TooManyRights.into());
+            return Err(too_many_rights().into());
         }
         Ok(store(&mut record.grants, rights))
     }
@@ -281,33 +280,19 @@ impl Ledger {
     }
 }
 
-/// Why the ledger rejects a grant of rights.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum GrantReason {
-    UnknownRight { bad: String },
-    UnknownUser { name: String },
-    TooManyRights,
+pub(super) fn unknown_right(bad: &str) -> Refusal {
+    let hint = format!("rights are {}", known_rights());
+    Refusal::invalid(format_args!("`{bad}` is not a right")).with_hint(&hint)
 }
 
-impl GrantReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::UnknownRight { bad } => {
-                let hint = format!("rights are {}", known_rights());
-                Refusal::invalid(format_args!("`{bad}` is not a right")).with_hint(&hint)
-            }
-            Self::UnknownUser { name } => {
-                let message = format_args!("this cell has no user `{}`", name);
-                let hint =
-                    "users are known after their first login: `covey user add NAME`, then `covey login`";
-                Refusal::not_found(message, hint)
-            }
-            Self::TooManyRights => {
-                Refusal::invalid(format_args!("a user can have at most {MAX_RIGHTS} rights"))
-            }
-        }
-    }
+pub(super) fn unknown_user(name: &str) -> Refusal {
+    let message = format_args!("this cell has no user `{}`", name);
+    let hint = "users are known after their first login: `covey user add NAME`, then `covey login`";
+    Refusal::not_found(message, hint)
+}
+
+pub(super) fn too_many_rights() -> Refusal {
+    Refusal::invalid(format_args!("a user can have at most {MAX_RIGHTS} rights"))
 }
 
 #[cfg(test)]

@@ -132,15 +132,19 @@ impl Ledger {
     /// Creates a token. If there are too many, expired ones are deleted, then used-up ones.
     pub(crate) fn token(&mut self, at: &Context<'_>, new: &NewToken<'_>) -> Result<Answer, Rejection> {
         if !is_hash(new.hash) {
-            return Err(AccessReason::BadTokenHash.into());
+            return Err(
+                Refusal::invalid("a token is stored as the SHA-256 of its secret, in 64 hex digits").into()
+            );
         }
         match (new.role, new.name) {
             (Role::Node | Role::Worker, None) => {}
             (Role::Node | Role::Worker, Some(_)) => {
-                return Err(AccessReason::NodeTokenWithName.into());
+                let hint = "leave out --name: a node sets its own name when it joins";
+                return Err(Refusal::invalid("a token for nodes has no name").with_hint(hint).into());
             }
             (role, None) => {
-                return Err(AccessReason::TokenWithoutName { role }.into());
+                let message = format_args!("a token of role {role} needs a name");
+                return Err(Refusal::invalid(message).with_hint("covey user add NAME").into());
             }
             (role, Some(name)) => {
                 self.check_principal(name, role)?;
@@ -148,10 +152,14 @@ impl Ledger {
             }
         }
         if !(1..=MAX_TOKEN_USES).contains(&new.uses) {
-            return Err(AccessReason::BadTokenUses { uses: new.uses }.into());
+            return Err(Refusal::invalid(format_args!(
+                "a token has 1 to {MAX_TOKEN_USES} uses, not {}",
+                new.uses
+            ))
+            .into());
         }
         if !(1..=MAX_TOKEN_TTL_MS).contains(&new.ttl_ms) {
-            return Err(AccessReason::BadTokenLifetime.into());
+            return Err(Refusal::invalid("a token's lifetime must be from 1 ms to a year").into());
         }
         let record = TokenRecord {
             role: new.role,
@@ -169,7 +177,7 @@ impl Ledger {
         match self.tokens.get(new.hash) {
             Some(known) if *known == record => return Ok(UNCHANGED),
             Some(_) => {
-                return Err(AccessReason::TokenExists.into());
+                return Err(Refusal::conflict("this token already exists", "generate another secret").into());
             }
             None => {}
         }
@@ -181,7 +189,9 @@ impl Ledger {
             self.tokens.retain(|_, token| token.is_for_metrics || token.api.is_some() || !token.is_used_up());
         }
         if self.tokens.len() >= MAX_TOKENS {
-            return Err(AccessReason::TooManyTokens.into());
+            let hint = "one token may have many uses: covey cell token --uses N";
+            let message = format_args!("{MAX_TOKENS} tokens are unused, which is the maximum");
+            return Err(Refusal::conflict(message, hint).into());
         }
         if let Some(name) = new.name {
             self.reissue_name(at, name);
@@ -204,12 +214,16 @@ impl Ledger {
         let known = self.roster.get(&node);
         // A worker must not rename itself, because jobs can select nodes by name.
         if let Some(known) = known.filter(|it| it.worker.is_some() && it.name != name) {
-            return Err(AccessReason::WorkerRenamed { name: known.name.clone() }.into());
+            let message = format_args!("this machine has joined as the worker `{}`", known.name);
+            return Err(Refusal::conflict(message, "a worker keeps its name: give it with --name").into());
         }
         // Otherwise, the disk of a full node that missed a rotation could rejoin with only a less trusted
         // worker token.
         if let Some(known) = known.filter(|it| role == Role::Worker && it.worker.is_none()) {
-            return Err(AccessReason::WorkerTokenForFullNode { name: known.name.clone() }.into());
+            let message = format_args!("the token is for workers, and `{}` is a full node", known.name);
+            return Err(
+                Refusal::denied(message, "create a token with `covey cell token`, without --role").into()
+            );
         }
         // A worker remains a worker, whatever token it presents later.
         let is_new_worker = role == Role::Worker && known.is_none();
@@ -233,7 +247,9 @@ impl Ledger {
         token_hash: &str,
     ) -> Result<Answer, Rejection> {
         if !is_hash(key) {
-            return Err(AccessReason::BadKeyHash.into());
+            return Err(
+                Refusal::invalid("a login needs the SHA-256 of its public key, in 64 hex digits").into()
+            );
         }
         let token = self.usable_token(at, token_hash, key, true)?;
         let role = token.role;
@@ -243,7 +259,9 @@ impl Ledger {
         let principal = Principal(name);
         let is_new = !self.principals.contains_key(&principal);
         if is_new && self.principals.len() >= MAX_PRINCIPALS {
-            return Err(AccessReason::TooManyUsers.into());
+            return Err(
+                Refusal::invalid(format_args!("a cell can have at most {MAX_PRINCIPALS} users")).into()
+            );
         }
         let mut changed = self.count_use(token_hash, key.into()) || is_new;
         // A user who takes over a running team keeps access to its backups.
@@ -271,18 +289,23 @@ impl Ledger {
         login: bool,
     ) -> Result<&TokenRecord, Rejection> {
         let Some(token) = self.tokens.get(hash) else {
-            return Err(AccessReason::UnknownToken { login }.into());
+            return Err(Refusal::denied("the cell does not know this token", new_token_hint(login)).into());
         };
         if token.is_for_metrics {
-            return Err(AccessReason::MetricsToken { login }.into());
+            return Err(Refusal::denied("the token may only read metrics", new_token_hint(login)).into());
         }
         match (login, token.role) {
             (false, Role::Node | Role::Worker) | (true, Role::User | Role::Admin) => {}
             (false, role) => {
-                return Err(AccessReason::LoginTokenForNode { role }.into());
+                let message = format_args!("the token is for `covey login` (role {role}), not for a node");
+                return Err(Refusal::denied(message, new_token_hint(false)).into());
             }
             (true, Role::Node | Role::Worker) => {
-                return Err(AccessReason::NodeTokenForLogin.into());
+                return Err(Refusal::denied(
+                    "the token is for nodes, not for `covey login`",
+                    new_token_hint(true),
+                )
+                .into());
             }
         }
         if token.used_by.contains(who) {
@@ -292,17 +315,25 @@ impl Ledger {
             // A client retries a login if the response was lost. The retry must not undo `user rm --login` or
             // renew a certificate indefinitely.
             if !self.has_login(&Principal(token.name.clone().unwrap_or_default()), who) {
-                return Err(AccessReason::LoginEnded.into());
+                return Err(
+                    Refusal::denied("the login with this token was ended", new_token_hint(true)).into()
+                );
             }
             if at.ms < token.expires_ms {
                 return Ok(token);
             }
         }
         if token.expires_ms <= at.ms {
-            return Err(AccessReason::TokenExpired { login, ago_ms: at.ms - token.expires_ms }.into());
+            let ago = ago((at.ms - token.expires_ms) / 1000);
+            return Err(
+                Refusal::denied(format_args!("the token expired {ago}"), new_token_hint(login)).into()
+            );
         }
         if token.is_used_up() {
-            return Err(AccessReason::TokenUsedUp { login, uses: token.uses }.into());
+            let uses = token.uses;
+            let many = if uses == 1 { "" } else { "s" };
+            let message = format_args!("the token is used up: it was for {uses} use{many}");
+            return Err(Refusal::denied(message, new_token_hint(login)).into());
         }
         Ok(token)
     }
@@ -315,14 +346,20 @@ impl Ledger {
     /// Checks that a principal of this name and role exists or may be created.
     pub(crate) fn check_principal(&self, name: &str, role: Role) -> Result<(), Rejection> {
         if !name::is_label(name) {
-            return Err(AccessReason::BadUserName { name: excerpt(name) }.into());
+            let name = excerpt(name);
+            let message = format_args!("`{name}` cannot be the name of a user");
+            let hint = "a lower-case letter, then lower-case letters, digits or `-`, at most 63";
+            return Err(Refusal::invalid(message).with_hint(hint).into());
         }
         if name == ROOT {
-            return Err(AccessReason::ReservedUserName.into());
+            let message = format_args!("`{ROOT}` is reserved for root on a node's own socket");
+            return Err(Refusal::conflict(message, "choose another name").into());
         }
         match self.principals.get(&Principal(name.into())) {
             Some(known) if known.role != role => {
-                Err(AccessReason::OtherRole { name: excerpt(name), role: known.role }.into())
+                let name = excerpt(name);
+                let message = format_args!("`{name}` has the role {} already", known.role);
+                Err(Refusal::conflict(message, "choose another name for the other role").into())
             }
             _ => Ok(()),
         }
@@ -356,110 +393,5 @@ fn new_token_hint(login: bool) -> &'static str {
         "`covey user add NAME` on a member prints a new one"
     } else {
         "`covey cell token` on a member prints a new one"
-    }
-}
-
-/// Why the ledger rejects a token, a join or a login.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum AccessReason {
-    BadTokenHash,
-    NodeTokenWithName,
-    TokenWithoutName { role: Role },
-    BadTokenUses { uses: u32 },
-    BadTokenLifetime,
-    TokenExists,
-    TooManyTokens,
-    WorkerRenamed { name: String },
-    WorkerTokenForFullNode { name: String },
-    BadKeyHash,
-    TooManyUsers,
-    UnknownToken { login: bool },
-    MetricsToken { login: bool },
-    LoginTokenForNode { role: Role },
-    NodeTokenForLogin,
-    LoginEnded,
-    TokenExpired { login: bool, ago_ms: u64 },
-    TokenUsedUp { login: bool, uses: u32 },
-    BadUserName { name: String },
-    ReservedUserName,
-    OtherRole { name: String, role: Role },
-}
-
-impl AccessReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::BadTokenHash => {
-                Refusal::invalid("a token is stored as the SHA-256 of its secret, in 64 hex digits")
-            }
-            Self::NodeTokenWithName => {
-                let hint = "leave out --name: a node sets its own name when it joins";
-                Refusal::invalid("a token for nodes has no name").with_hint(hint)
-            }
-            Self::TokenWithoutName { role } => {
-                let message = format_args!("a token of role {role} needs a name");
-                Refusal::invalid(message).with_hint("covey user add NAME")
-            }
-            Self::BadTokenUses { uses } => {
-                Refusal::invalid(format_args!("a token has 1 to {MAX_TOKEN_USES} uses, not {}", uses))
-            }
-            Self::BadTokenLifetime => Refusal::invalid("a token's lifetime must be from 1 ms to a year"),
-            Self::TokenExists => Refusal::conflict("this token already exists", "generate another secret"),
-            Self::TooManyTokens => {
-                let hint = "one token may have many uses: covey cell token --uses N";
-                let message = format_args!("{MAX_TOKENS} tokens are unused, which is the maximum");
-                Refusal::conflict(message, hint)
-            }
-            Self::WorkerRenamed { name } => {
-                let message = format_args!("this machine has joined as the worker `{}`", name);
-                Refusal::conflict(message, "a worker keeps its name: give it with --name")
-            }
-            Self::WorkerTokenForFullNode { name } => {
-                let message = format_args!("the token is for workers, and `{}` is a full node", name);
-                Refusal::denied(message, "create a token with `covey cell token`, without --role")
-            }
-            Self::BadKeyHash => {
-                Refusal::invalid("a login needs the SHA-256 of its public key, in 64 hex digits")
-            }
-            Self::TooManyUsers => {
-                Refusal::invalid(format_args!("a cell can have at most {MAX_PRINCIPALS} users"))
-            }
-            Self::UnknownToken { login } => {
-                Refusal::denied("the cell does not know this token", new_token_hint(*login))
-            }
-            Self::MetricsToken { login } => {
-                Refusal::denied("the token may only read metrics", new_token_hint(*login))
-            }
-            Self::LoginTokenForNode { role } => {
-                let message = format_args!("the token is for `covey login` (role {role}), not for a node");
-                Refusal::denied(message, new_token_hint(false))
-            }
-            Self::NodeTokenForLogin => {
-                Refusal::denied("the token is for nodes, not for `covey login`", new_token_hint(true))
-            }
-            Self::LoginEnded => Refusal::denied("the login with this token was ended", new_token_hint(true)),
-            Self::TokenExpired { login, ago_ms } => {
-                let ago = ago(ago_ms / 1000);
-                Refusal::denied(format_args!("the token expired {ago}"), new_token_hint(*login))
-            }
-            Self::TokenUsedUp { login, uses } => {
-                let many = if *uses == 1 { "" } else { "s" };
-                let message = format_args!("the token is used up: it was for {} use{many}", uses);
-                Refusal::denied(message, new_token_hint(*login))
-            }
-            Self::BadUserName { name } => {
-                let message = format_args!("`{name}` cannot be the name of a user");
-                let hint = "a lower-case letter, then lower-case letters, digits or `-`, at most 63";
-                Refusal::invalid(message).with_hint(hint)
-            }
-            Self::ReservedUserName => {
-                let message = format_args!("`{ROOT}` is reserved for root on a node's own socket");
-                Refusal::conflict(message, "choose another name")
-            }
-            Self::OtherRole { name, role } => {
-                let message = format_args!("`{name}` has the role {} already", role);
-                Refusal::conflict(message, "choose another name for the other role")
-            }
-        }
     }
 }

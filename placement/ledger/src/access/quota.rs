@@ -293,17 +293,33 @@ impl Ledger {
                 if wants <= was || wants <= most {
                     continue;
                 }
-                return Err(QuotaReason::Exceeded {
-                    owner: excerpt(owner),
-                    band: *band,
-                    name: name.clone(),
-                    limit: *limit,
-                    was,
-                    wants,
-                    expired,
-                    is_estimate: self.has_unmeasured_job(owner, *band, name),
+                let show = |amount| format_amount(name, amount);
+                let more = show(wants.saturating_sub(was));
+                let left = match expired {
+                    true => String::from("it has expired"),
+                    false => format!("{} of {} are left", show(limit.saturating_sub(was)), show(*limit)),
+                };
+                let message = format!(
+                    "{}: this asks for {more} more of the {band} quota of `{owner}`, and {left}",
+                    resource_name(name)
+                );
+                let mut hint = format!(
+                    "an admin can raise it to {}: `covey user quota set {owner} {band} …`, with all its limits",
+                    show(wants)
+                );
+                if *band != Band::Free {
+                    hint.push_str("; `band = \"free\"` needs no quota");
                 }
-                .into());
+                if name == DISK {
+                    hint.push_str("; a volume with `copies = 2` counts twice");
+                }
+                if self.has_unmeasured_job(owner, *band, name) {
+                    let initial = show(INITIAL_REQUEST.get(name));
+                    hint = format!(
+                        "a task without a limit counts as {initial} until it has been measured, so a lower limit may fit; or {hint}"
+                    );
+                }
+                return Err(Refusal::over_quota(message, &hint).into());
             }
         }
         Ok(())
@@ -320,21 +336,31 @@ impl Ledger {
     ) -> Result<Answer, Rejection> {
         check_owner(owner)?;
         if band == Band::Free && new.limits.0.keys().any(|name| [CPU, MEMORY].contains(&name.as_str())) {
-            return Err(QuotaReason::FreeBand.into());
+            let hint = "free tasks use only spare capacity; their quota can limit `disk` and other resources";
+            return Err(Refusal::invalid("the band free needs no quota for CPU and memory")
+                .with_hint(hint)
+                .into());
         }
         if new.limits.is_empty() || new.limits.0.len() > MAX_RESOURCES {
-            return Err(QuotaReason::BadResourceCount.into());
+            let message = format_args!("a quota must name 1 to {MAX_RESOURCES} resources");
+            return Err(Refusal::invalid(message).with_hint("for instance cpu=20 memory=64GiB").into());
         }
         if new.until_ms.is_some_and(|until| until <= self.clock_ms) {
-            return Err(QuotaReason::EndsInThePast.into());
+            return Err(Refusal::invalid("this quota would end in the past").into());
         }
         if self.quotas.len() >= MAX_QUOTAS && !self.quotas.contains_key(owner) {
-            return Err(QuotaReason::TooManyOwners.into());
+            return Err(Refusal::invalid(format_args!(
+                "a cell can have at most {MAX_QUOTAS} owners with quota"
+            ))
+            .into());
         }
         let is_unknown =
             |name: &&String| ![CPU, MEMORY, DISK].contains(&name.as_str()) && new.capacity.get(name) == 0;
         if let Some(name) = new.limits.0.keys().find(is_unknown).filter(|_| !new.force) {
-            return Err(QuotaReason::UnknownResource { name: excerpt(name) }.into());
+            let message = format!("no node has the resource `{}`", excerpt(name).escape_debug());
+            return Err(Refusal::invalid(message)
+                .with_hint("write cpu, memory or disk; or add --force")
+                .into());
         }
         let short = band.is_prod().then(|| self.promised_without(owner, band)).and_then(|mut promised| {
             promised.add(&new.limits);
@@ -344,12 +370,14 @@ impl Ledger {
             Some((name.clone(), promised.get(name), new.capacity.get(name)))
         });
         if let Some((name, promised, capacity)) = short.as_ref().filter(|_| !new.force) {
-            return Err(QuotaReason::BeyondCapacity {
-                name: excerpt(name),
-                promised: *promised,
-                capacity: *capacity,
-            }
-            .into());
+            let message = format!(
+                "{}: with this, {} are promised to production, and the cell has {}",
+                resource_name(name),
+                format_amount(name, *promised),
+                format_amount(name, *capacity)
+            );
+            let hint = "set a smaller quota, or use --force: then jobs within their quota may have to wait";
+            return Err(Refusal::conflict(message, hint).into());
         }
         let mut quota = Quota {
             earlier: None,
@@ -375,7 +403,8 @@ impl Ledger {
     pub(crate) fn remove_quota(&mut self, owner: &str, band: Band) -> Result<Answer, Rejection> {
         let bands = self.quotas.get_mut(owner);
         if bands.and_then(|bands| bands.remove(&band)).is_none() {
-            return Err(QuotaReason::NotFound { owner: excerpt(owner), band }.into());
+            let message = format!("`{}` has no {band} quota", excerpt(owner).escape_debug());
+            return Err(Refusal::not_found(message, "`covey user quota ls` lists them").into());
         }
         self.quotas.retain(|_, bands| !bands.is_empty());
         Ok(CHANGED)
@@ -394,107 +423,5 @@ impl Ledger {
             sum.sub(&own.limits);
         }
         sum
-    }
-}
-
-/// Why the ledger rejects a quota, or a job that exceeds one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum QuotaReason {
-    Exceeded {
-        owner: String,
-        band: Band,
-        name: String,
-        limit: u64,
-        was: u64,
-        wants: u64,
-        expired: bool,
-        /// Whether the demand includes the initial request of a job that has not been measured.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        is_estimate: bool,
-    },
-    FreeBand,
-    BadResourceCount,
-    EndsInThePast,
-    TooManyOwners,
-    UnknownResource {
-        name: String,
-    },
-    BeyondCapacity {
-        name: String,
-        promised: u64,
-        capacity: u64,
-    },
-    NotFound {
-        owner: String,
-        band: Band,
-    },
-}
-
-impl QuotaReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::Exceeded { owner, band, name, limit, was, wants, expired, is_estimate } => {
-                let show = |amount| format_amount(name, amount);
-                let more = show(wants.saturating_sub(*was));
-                let left = match expired {
-                    true => String::from("it has expired"),
-                    false => format!("{} of {} are left", show(limit.saturating_sub(*was)), show(*limit)),
-                };
-                let message = format!(
-                    "{}: this asks for {more} more of the {band} quota of `{owner}`, and {left}",
-                    resource_name(name)
-                );
-                let mut hint = format!(
-                    "an admin can raise it to {}: `covey user quota set {owner} {band} …`, with all its limits",
-                    show(*wants)
-                );
-                if *band != Band::Free {
-                    hint.push_str("; `band = \"free\"` needs no quota");
-                }
-                if name == DISK {
-                    hint.push_str("; a volume with `copies = 2` counts twice");
-                }
-                if *is_estimate {
-                    let initial = show(INITIAL_REQUEST.get(name));
-                    hint = format!(
-                        "a task without a limit counts as {initial} until it has been measured, so a lower limit may fit; or {hint}"
-                    );
-                }
-                Refusal::over_quota(message, &hint)
-            }
-            Self::FreeBand => {
-                let hint =
-                    "free tasks use only spare capacity; their quota can limit `disk` and other resources";
-                Refusal::invalid("the band free needs no quota for CPU and memory").with_hint(hint)
-            }
-            Self::BadResourceCount => {
-                let message = format_args!("a quota must name 1 to {MAX_RESOURCES} resources");
-                Refusal::invalid(message).with_hint("for instance cpu=20 memory=64GiB")
-            }
-            Self::EndsInThePast => Refusal::invalid("this quota would end in the past"),
-            Self::TooManyOwners => {
-                Refusal::invalid(format_args!("a cell can have at most {MAX_QUOTAS} owners with quota"))
-            }
-            Self::UnknownResource { name } => {
-                let message = format_args!("no node has the resource `{}`", name.escape_debug());
-                Refusal::invalid(message).with_hint("write cpu, memory or disk; or add --force")
-            }
-            Self::BeyondCapacity { name, promised, capacity } => {
-                let message = format_args!(
-                    "{}: with this, {} are promised to production, and the cell has {}",
-                    resource_name(name),
-                    format_amount(name, *promised),
-                    format_amount(name, *capacity)
-                );
-                let hint =
-                    "set a smaller quota, or use --force: then jobs within their quota may have to wait";
-                Refusal::conflict(message, hint)
-            }
-            Self::NotFound { owner, band } => {
-                let message = format_args!("`{}` has no {band} quota", owner.escape_debug());
-                Refusal::not_found(message, "`covey user quota ls` lists them")
-            }
-        }
     }
 }

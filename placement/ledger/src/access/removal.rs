@@ -6,7 +6,6 @@ use model::{
     job::Band,
     volume::VolumeKey,
 };
-use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Ledger, Rejection,
@@ -26,9 +25,15 @@ impl Ledger {
                 logins.remove(at);
                 Ok(CHANGED)
             }
-            (Some(_), None) => Err(RemovalReason::OnlyLogin { who: excerpt(who) }.into()),
+            (Some(_), None) => {
+                let who = excerpt(who);
+                let hint = format!("`covey user rm {who}` ends the access of the user");
+                Err(Refusal::conflict(format_args!("this is the only login of `{who}`"), &hint).into())
+            }
             (found, _) => {
-                Err(RemovalReason::NoSingleLogin { id: excerpt(id), is_ambiguous: found.is_some() }.into())
+                let number = if found.is_some() { "several logins begin" } else { "no login begins" };
+                let message = format!("{number} with `{}`", excerpt(id).escape_debug());
+                Err(Refusal::not_found(message, "`covey user ls` lists them").into())
             }
         }
     }
@@ -72,18 +77,44 @@ impl Ledger {
             return Ok(());
         }
         if self.has_live_jobs(name) {
-            return Err(RemovalReason::JobsStillRun { name: excerpt(name) }.into());
+            let name = excerpt(name);
+            let message =
+                format_args!("the user `{name}` was removed, and their jobs still run: the name is taken");
+            let hint = format!("`covey ps` lists them; stop them first: covey stop {name}/JOB");
+            return Err(Refusal::conflict(message, &hint).into());
         }
         self.check_nothing_remains(name)?;
         if self.teams.contains_key(name) && self.has_teammates(name) {
-            return Err(RemovalReason::TeamHasMembers { name: excerpt(name) }.into());
+            let name = excerpt(name);
+            let message = format!("the team `{name}` still has members: the name is taken");
+            return Err(Refusal::conflict(
+                message,
+                &format!("choose another name, or first: covey user rm {name}"),
+            )
+            .into());
         }
         Ok(())
     }
 
     pub(super) fn check_nothing_remains(&self, name: &str) -> Result<(), Rejection> {
         if let Some(remains) = self.remains(name) {
-            return Err(RemovalReason::NameTaken { name: excerpt(name), remains }.into());
+            let name = excerpt(name);
+            let (what, command) = match remains {
+                Remains::Job(job) => ("ended jobs", format!("covey rm {job}")),
+                Remains::Quota(band) => ("a quota", format!("covey user quota rm {name} {band}")),
+                Remains::Secret(key) => ("secrets", format!("covey secret rm {key}")),
+                Remains::Volume(key) => ("volumes", format!("covey volume rm {key}")),
+                Remains::AllowedBy(job) => {
+                    ("access to another job", format!("remove it from `allow` in {job}"))
+                }
+                Remains::Receiver(receiver) => {
+                    ("an alert receiver", format!("remove it from `owners` of the receiver {receiver}"))
+                }
+            };
+            let message = format_args!("the former owner `{name}` still has {what}: the name is taken");
+            return Err(
+                Refusal::conflict(message, &format!("choose another name, or first: {command}")).into()
+            );
         }
         Ok(())
     }
@@ -92,7 +123,11 @@ impl Ledger {
         match self.tokens.remove(hash) {
             Some(_) => Ok(CHANGED),
             None if !self.nodes_of_token(hash).is_empty() => Ok(UNCHANGED),
-            None => Err(RemovalReason::NoToken.into()),
+            None => Err(Refusal::not_found(
+                "there is no such token",
+                "give the token's ID from `covey cell token ls`, not its name; expired tokens are deleted",
+            )
+            .into()),
         }
     }
 
@@ -124,102 +159,16 @@ impl Ledger {
 }
 
 fn no_user(principal: &Principal) -> Rejection {
-    RemovalReason::NoUser { name: excerpt(&principal.0) }.into()
+    let message = format!("this cell has no user `{}`", excerpt(&principal.0).escape_debug());
+    Refusal::not_found(message, "`covey user ls` lists them").into()
 }
 
 /// Something of a former owner that keeps their name from being reused.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Remains {
+enum Remains {
     Job(JobKey),
     Quota(Band),
     Secret(JobKey),
     Volume(VolumeKey),
     AllowedBy(JobKey),
     Receiver(String),
-}
-
-/// Why the ledger rejects the removal of an owner, a login or a token, or the name of a new owner.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum RemovalReason {
-    OnlyLogin { who: String },
-    NoSingleLogin { id: String, is_ambiguous: bool },
-    JobsStillRun { name: String },
-    NameTaken { name: String, remains: Remains },
-    NoToken,
-    NoUser { name: String },
-    IdleTeam { name: String },
-    TeamHasJobs { name: String },
-    TeamHasMembers { name: String },
-    TooManyTeams { limit: usize },
-}
-
-impl RemovalReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::OnlyLogin { who } => {
-                let hint = format!("`covey user rm {who}` ends the access of the user");
-                Refusal::conflict(format_args!("this is the only login of `{who}`"), &hint)
-            }
-            Self::NoSingleLogin { id, is_ambiguous } => {
-                let number = if *is_ambiguous { "several logins begin" } else { "no login begins" };
-
-                let message = format_args!("{number} with `{}`", id.escape_debug());
-                Refusal::not_found(message, "`covey user ls` lists them")
-            }
-            Self::JobsStillRun { name } => {
-                let message = format_args!(
-                    "the user `{name}` was removed, and their jobs still run: the name is taken"
-                );
-                let hint = format!("`covey ps` lists them; stop them first: covey stop {name}/JOB");
-                Refusal::conflict(message, &hint)
-            }
-            Self::NameTaken { name, remains } => {
-                let (what, command) = match remains {
-                    Remains::Job(job) => ("ended jobs", format!("covey rm {job}")),
-                    Remains::Quota(band) => ("a quota", format!("covey user quota rm {name} {band}")),
-                    Remains::Secret(key) => ("secrets", format!("covey secret rm {key}")),
-                    Remains::Volume(key) => ("volumes", format!("covey volume rm {key}")),
-                    Remains::AllowedBy(job) => {
-                        ("access to another job", format!("remove it from `allow` in {job}"))
-                    }
-                    Remains::Receiver(receiver) => {
-                        ("an alert receiver", format!("remove it from `owners` of the receiver {receiver}"))
-                    }
-                };
-                let message = format_args!("the former owner `{name}` still has {what}: the name is taken");
-                Refusal::conflict(message, &format!("choose another name, or first: {command}"))
-            }
-            Self::IdleTeam { name } => {
-                let message = format!(
-                    "the team `{name}` has no jobs and no members, and a new member would get its data"
-                );
-                let hint = format!(
-                    "to start a new team, first: covey user rm {name}; to continue this one: covey run FILE --owner {name}"
-                );
-                Refusal::conflict(message, &hint)
-            }
-            Self::TeamHasJobs { name } => {
-                let message = format!("cannot remove the team `{name}`: it has running jobs");
-                Refusal::conflict(message, &format!("stop them first: covey stop {name}/JOB"))
-            }
-            Self::TeamHasMembers { name } => {
-                let message = format!("the team `{name}` still has members: the name is taken");
-                Refusal::conflict(message, &format!("choose another name, or first: covey user rm {name}"))
-            }
-            Self::TooManyTeams { limit } => {
-                let message = format!("a cell can have at most {limit} teams");
-                Refusal::conflict(message, "remove an unused team: covey user rm TEAM")
-            }
-            Self::NoToken => Refusal::not_found(
-                "there is no such token",
-                "give the token's ID from `covey cell token ls`, not its name; expired tokens are deleted",
-            ),
-            Self::NoUser { name } => {
-                let message = format_args!("this cell has no user `{}`", name.escape_debug());
-                Refusal::not_found(message, "`covey user ls` lists them")
-            }
-        }
-    }
 }

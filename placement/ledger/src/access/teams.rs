@@ -5,11 +5,12 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use model::error::Refusal;
 use model::ids::Principal;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{grants::JOBS, owner_ids::new_owner_id, removal::RemovalReason};
+use super::{grants::JOBS, owner_ids::new_owner_id};
 use crate::{Answer, Ledger, Rejection, answer::CHANGED, context::Context, wording::excerpt};
 
 /// Maximum number of teams in a cell.
@@ -52,7 +53,8 @@ impl Ledger {
 
     pub(crate) fn check_room_for_team(&self, owner: &str) -> Result<(), Rejection> {
         if self.teams.len() >= MAX_TEAMS && self.is_new_team(owner) {
-            return Err(RemovalReason::TooManyTeams { limit: MAX_TEAMS }.into());
+            let message = format!("a cell can have at most {MAX_TEAMS} teams");
+            return Err(Refusal::conflict(message, "remove an unused team: covey user rm TEAM").into());
         }
         Ok(())
     }
@@ -94,7 +96,14 @@ impl Ledger {
             } else if self.is_former_owner(name)
                 && self.teams.get(name).is_some_and(|team| !team.former_members.contains(principal))
             {
-                return Err(RemovalReason::IdleTeam { name: excerpt(name) }.into());
+                let name = excerpt(name);
+                let message = format!(
+                    "the team `{name}` has no jobs and no members, and a new member would get its data"
+                );
+                let hint = format!(
+                    "to start a new team, first: covey user rm {name}; to continue this one: covey run FILE --owner {name}"
+                );
+                return Err(Refusal::conflict(message, &hint).into());
             }
         }
         let before = self.principals.get(principal).map(|user| user.grants.clone()).unwrap_or_default();
@@ -120,7 +129,9 @@ impl Ledger {
     /// Ends a team that owns nothing any more. The next owner of its name gets another id.
     pub(super) fn remove_team(&mut self, at: &Context<'_>, name: &str) -> Result<Answer, Rejection> {
         if self.has_live_jobs(name) {
-            return Err(RemovalReason::TeamHasJobs { name: excerpt(name) }.into());
+            let name = excerpt(name);
+            let message = format!("cannot remove the team `{name}`: it has running jobs");
+            return Err(Refusal::conflict(message, &format!("stop them first: covey stop {name}/JOB")).into());
         }
         self.check_nothing_remains(name)?;
         self.reissue_name(at, name);

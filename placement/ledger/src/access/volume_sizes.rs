@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use model::{
+    error::Refusal,
     ids::JobKey,
-    job::{Template, container::Source},
+    job::{Template, container::Source, quantity::format_bytes},
 };
 use serde_json::Value;
 
-use super::bounds::BoundsReason;
+use super::bounds::over_bounds;
 use crate::{JobRecord, Ledger, Rejection};
 
 /// Returns the size of each named volume that has one, as all mirrored volumes do. A task may mount a volume
@@ -37,7 +38,13 @@ impl Ledger {
             if let Some(bytes) = task.container.mirror_bytes().filter(|bytes| *bytes > most) {
                 let mut before = old.iter().flat_map(|old| old.templates());
                 if before.all(|task| task.container.mirror_bytes() < Some(bytes)) {
-                    return Err(BoundsReason::MirrorAboveCeiling { job: job.clone(), bytes, most }.into());
+                    let size = format_bytes(bytes);
+                    let most = format_bytes(most);
+                    let owner = &job.owner;
+                    return Err(Refusal::invalid(format_args!(
+                    "the mirrored volumes of {job} need {size}, but `{owner}` may use only {most} on each node"
+                ))
+                .with_hint("give each named volume a smaller `size`, or ask an admin to raise the limit").into());
                 }
             }
             for (name, size) in volume_sizes(task).into_iter().filter(|(_, size)| *size > most) {
@@ -45,9 +52,15 @@ impl Ledger {
                     old.templates().any(|before| volume_sizes(before).get(&name) == Some(&size))
                 });
                 if !is_unchanged {
-                    let reason =
-                        BoundsReason::VolumeAboveCeiling { job: job.clone(), name: name.into(), size, most };
-                    return Err(reason.into());
+                    let owner = &job.owner;
+                    let size = format_bytes(size);
+                    let most = format_bytes(most);
+                    let message = format!(
+                        "the volume `{name}` of {job} needs {size}, but `{owner}` may use only {most} on each node"
+                    );
+                    return Err(
+                        over_bounds(owner, &message, "choose a smaller `size`", "node-disk=SIZE").into()
+                    );
                 }
             }
         }
@@ -77,9 +90,15 @@ impl Ledger {
                 let sizes = volume_sizes(after);
                 for (name, was) in volume_sizes(before) {
                     if sizes.get(&name).is_some_and(|size| *size < was) {
-                        return Err(
-                            BoundsReason::SmallerVolume { job: job.clone(), name: name.into(), was }.into()
-                        );
+                        let was = format_bytes(was);
+                        return Err(Refusal::invalid(format_args!(
+                            "the volume `{name}` of {job} cannot shrink below {was}"
+                        ))
+                        .with_hint(
+                            "keep its `size`, or copy the data into a smaller volume with another name; \
+                         if the volume was never created, stop and remove the job, and then submit it again",
+                        )
+                        .into());
                     }
                 }
             }

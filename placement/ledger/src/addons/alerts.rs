@@ -242,13 +242,16 @@ impl Ledger {
                     new.receivers.insert(name.clone(), Receiver { index, ..receiver.clone() });
                 }
                 if new.receivers.len() > MAX_RECEIVERS {
-                    return Err(ReceiverReason::TooMany.into());
+                    let message = format_args!("a cell can have at most {MAX_RECEIVERS} receivers");
+                    return Err(Refusal::over_quota(message, "covey cell alert rm --receiver NAME").into());
                 }
             }
             Monitoring::RemoveRule { owner, name } => rules::remove(&mut new, owner, name)?,
             Monitoring::RemoveReceiver { name } => {
-                let missing = ReceiverReason::NotFound { name: excerpt(name) };
-                new.receivers.remove(name).ok_or(missing)?;
+                let message = format!("there is no receiver `{}`", excerpt(name));
+                new.receivers
+                    .remove(name)
+                    .ok_or_else(|| Refusal::not_found(message, "`covey cell alert ls` lists them"))?;
             }
         }
         Ok(store(&mut self.settings.alerts, Arc::new(new)))
@@ -268,28 +271,5 @@ impl Ledger {
     /// Whether the token with this hash may read metrics at `now_ms`, in milliseconds since 1970.
     pub fn may_read_metrics(&self, hash: &str, now_ms: u64) -> bool {
         self.tokens.get(hash).is_some_and(|token| token.is_for_metrics && now_ms < token.expires_ms)
-    }
-}
-
-/// Why the ledger rejects a change of the receivers of alerts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum ReceiverReason {
-    TooMany,
-    NotFound { name: String },
-}
-
-impl ReceiverReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::TooMany => {
-                let message = format_args!("a cell can have at most {MAX_RECEIVERS} receivers");
-                Refusal::over_quota(message, "covey cell alert rm --receiver NAME")
-            }
-            Self::NotFound { name } => {
-                let message = format_args!("there is no receiver `{name}`");
-                Refusal::not_found(message, "`covey cell alert ls` lists them")
-            }
-        }
     }
 }

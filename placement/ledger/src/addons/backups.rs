@@ -1,9 +1,6 @@
 //! The cell's store for backups, and the schedule of its snapshots (docs/backups.md).
 
-use model::{
-    error::Refusal,
-    job::backup::{BackupSchedule, MAX_KEPT_BACKUPS},
-};
+use model::job::backup::BackupSchedule;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -33,23 +30,4 @@ pub struct SnapshotSchedule {
     pub schedule: BackupSchedule,
     /// How many snapshots to keep.
     pub keep: u32,
-}
-
-/// Why the ledger rejects a schedule of snapshots.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum BackupReason {
-    BadSchedule { why: String },
-    BadKeep { keep: u32 },
-}
-
-impl BackupReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::BadSchedule { why } => Refusal::invalid(format_args!("the schedule is not valid: {why}")),
-            Self::BadKeep { keep } => {
-                Refusal::invalid(format_args!("1 to {MAX_KEPT_BACKUPS} snapshots can be kept, not {keep}"))
-            }
-        }
-    }
 }

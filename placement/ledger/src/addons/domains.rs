@@ -70,26 +70,26 @@ impl DomainSettings {
 
     pub fn change(&mut self, new: &DomainSettings) -> Result<(), Rejection> {
         let is_word = |text: &str| text.bytes().all(|b| b.is_ascii_graphic());
-        let set = |old: &mut Option<String>,
-                   new: &Option<String>,
-                   fits: &dyn Fn(&str) -> bool,
-                   reason: DomainReason| {
-            match new.as_deref() {
-                None => {}
-                Some("") => *old = None,
-                Some(text) if fits(text) => *old = new.clone(),
-                Some(_) => return Err(Rejection::from(reason)),
-            }
-            Ok(())
-        };
+        let set =
+            |old: &mut Option<String>, new: &Option<String>, fits: &dyn Fn(&str) -> bool, rule: &str| {
+                match new.as_deref() {
+                    None => {}
+                    Some("") => *old = None,
+                    Some(text) if fits(text) => *old = new.clone(),
+                    Some(_) => return Err(Rejection::from(Refusal::invalid(rule))),
+                }
+                Ok(())
+            };
         let is_url = |text: &str| text.starts_with("https://") && is_word(text);
-        set(&mut self.acme, &new.acme, &is_url, DomainReason::BadAcmeUrl)?;
+        set(&mut self.acme, &new.acme, &is_url, "acme must be the URL of a directory: https://HOST/PATH")?;
         let is_pem =
             |text: &str| text.contains("-----BEGIN CERTIFICATE-----") && !text.contains("PRIVATE KEY");
-        set(&mut self.acme_ca, &new.acme_ca, &is_pem, DomainReason::BadAcmeAuthority)?;
+        set(&mut self.acme_ca, &new.acme_ca, &is_pem, "acme-ca must have certificates as PEM, and no key")?;
         let is_list = |text: &str| parse_trusted_proxies(text).is_some();
-        set(&mut self.trusted_proxies, &new.trusted_proxies, &is_list, DomainReason::BadTrustedProxies)?;
-        set(&mut self.proxy_image, &new.proxy_image, &is_word, DomainReason::BadProxyImage)
+        let rule = "trusted-proxies must list at most 256 addresses or networks other than /0, such as \
+                    192.0.2.7,2001:db8::/32";
+        set(&mut self.trusted_proxies, &new.trusted_proxies, &is_list, rule)?;
+        set(&mut self.proxy_image, &new.proxy_image, &is_word, "proxy-image must be the name of an image")
     }
 }
 
@@ -293,19 +293,26 @@ impl Ledger {
         for (key, route) in new {
             for (other, theirs, is_stopped) in &taken {
                 if theirs.name == route.name && other.owner != key.owner {
-                    return Err(
-                        DomainReason::OtherOwner { name: route.name.clone(), other: other.clone() }.into()
-                    );
+                    let message = format_args!("the domain {} belongs to `{}`", route.name, other.owner);
+                    let hint =
+                        format!("it is free once no job of `{}` names it, as {other} does", other.owner);
+                    return Err(Refusal::conflict(message, &hint).into());
                 }
                 if theirs.is_same(&route) && !is_stopped {
-                    return Err(
-                        DomainReason::RouteTaken { route: route.to_string(), other: other.clone() }.into()
-                    );
+                    let hint = format!("give one of them a path, or stop that job: covey stop {other}");
+                    return Err(Refusal::conflict(
+                        format_args!("{route} is already routed to the job {other}"),
+                        &hint,
+                    )
+                    .into());
                 }
             }
             let own = taken.iter().filter(|(other, ..)| other.owner == key.owner).count();
             if taken.len() >= MAX_CELL_ROUTES || own >= MAX_OWNER_ROUTES && !self.is_admin_owner(&key.owner) {
-                return Err(DomainReason::TooManyRoutes { route: route.to_string() }.into());
+                let message = format_args!(
+                    "there is no room for {route}: an owner who is not an admin can have at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
+                );
+                return Err(Refusal::over_quota(message, "stopped jobs count too: covey rm JOB").into());
             }
             taken.push((key.clone(), route, false));
         }
@@ -323,7 +330,8 @@ impl Ledger {
         let order = &mut record.order;
         match step {
             DomainStep::Order { after_ms, .. } if *after_ms != order.began_ms => {
-                return Err(DomainReason::NewerOrder { name: excerpt(name) }.into());
+                let name = excerpt(name);
+                return Err(Refusal::invalid(format_args!("{name} has a newer order")).into());
             }
             DomainStep::Order { owner, server, .. } => {
                 let attempts = if order.server == *server { order.attempts.saturating_add(1) } else { 1 };
@@ -332,7 +340,10 @@ impl Ledger {
                 *order = Order { owner, server, began_ms: at.ms, attempts, failure: None };
             }
             DomainStep::Issued(certificate) if certificate.chain.len() > MAX_CHAIN_BYTES => {
-                return Err(DomainReason::ChainTooLong.into());
+                return Err(Refusal::invalid(format_args!(
+                    "the chain has more than {MAX_CHAIN_BYTES} bytes"
+                ))
+                .into());
             }
             DomainStep::Issued(certificate) => {
                 order.attempts = 0;
@@ -368,52 +379,4 @@ fn is_within(name: &str, domain: &str) -> bool {
 /// Returns `example.co.uk` for `www.example.co.uk`. A public suffix is returned unchanged.
 fn registered_domain(name: &str) -> &str {
     DEFAULT_PROVIDER.effective_tld_plus_one(name).unwrap_or(name)
-}
-
-/// Why the ledger rejects a domain, a certificate or their settings.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum DomainReason {
-    BadAcmeUrl,
-    BadAcmeAuthority,
-    BadProxyImage,
-    BadTrustedProxies,
-    OtherOwner { name: String, other: JobKey },
-    RouteTaken { route: String, other: JobKey },
-    TooManyRoutes { route: String },
-    NewerOrder { name: String },
-    ChainTooLong,
-}
-
-impl DomainReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::BadAcmeUrl => Refusal::invalid("acme must be the URL of a directory: https://HOST/PATH"),
-            Self::BadAcmeAuthority => Refusal::invalid("acme-ca must have certificates as PEM, and no key"),
-            Self::BadTrustedProxies => Refusal::invalid(
-                "trusted-proxies must list at most 256 addresses or networks other than /0, such as \
-                 192.0.2.7,2001:db8::/32",
-            ),
-            Self::BadProxyImage => Refusal::invalid("proxy-image must be the name of an image"),
-            Self::OtherOwner { name, other } => {
-                let message = format_args!("the domain {} belongs to `{}`", name, other.owner);
-                let hint = format!("it is free once no job of `{}` names it, as {other} does", other.owner);
-                Refusal::conflict(message, &hint)
-            }
-            Self::RouteTaken { route, other } => {
-                let hint = format!("give one of them a path, or stop that job: covey stop {other}");
-                Refusal::conflict(format_args!("{route} is already routed to the job {other}"), &hint)
-            }
-            Self::TooManyRoutes { route } => {
-                let message = format_args!(
-                    "there is no room for {route}: an owner who is not an admin can have at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
-                );
-                Refusal::over_quota(message, "stopped jobs count too: covey rm JOB")
-            }
-            Self::NewerOrder { name } => Refusal::invalid(format_args!("{name} has a newer order")),
-            Self::ChainTooLong => {
-                Refusal::invalid(format_args!("the chain has more than {MAX_CHAIN_BYTES} bytes"))
-            }
-        }
-    }
 }

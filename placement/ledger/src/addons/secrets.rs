@@ -174,7 +174,8 @@ impl Ledger {
     ) -> Result<Answer, Rejection> {
         let owner = &key.owner;
         if !is_label(owner) || !is_secret_name(&key.name) {
-            return Err(SecretReason::BadName { key: key.clone() }.into());
+            let message = format!("a secret cannot be named `{}`", key.to_string().escape_debug());
+            return Err(Refusal::invalid(message).with_hint(SECRET_NAME_RULE).into());
         }
         if let Some(old) = self.secrets.get(key).filter(|old| old.sealed == *sealed) {
             // A user who sets the present value confirms it, so no rollback may replace it.
@@ -189,7 +190,10 @@ impl Ledger {
         let (count, sum) =
             others.fold((1, bytes), |(n, sum), (_, other)| (n + 1, sum.saturating_add(other.bytes)));
         if count > MAX_SECRETS || sum > MAX_OWNER_BYTES {
-            return Err(SecretReason::TooMany { owner: owner.clone() }.into());
+            let most = MAX_OWNER_BYTES >> 20;
+            let message =
+                format!("`{owner}` may have at most {MAX_SECRETS} secrets, with {most} MiB together");
+            return Err(Refusal::over_quota(message, "`covey secret rm NAME` deletes one").into());
         }
         let version = self.secrets.get(key).map_or(0, |old| old.version) + 1;
         let by = at.by.cloned();
@@ -217,48 +221,16 @@ impl Ledger {
 
     pub(crate) fn remove_secret(&mut self, key: &SecretKey) -> Result<Answer, Rejection> {
         if self.secrets.get(key).is_none() {
-            return Err(SecretReason::NotFound { key: key.clone() }.into());
+            return Err(Refusal::no_secret(key).with_hint("`covey secret ls` lists them").into());
         }
         if let Some((job, _)) =
             self.jobs_of(&key.owner).find(|(_, job)| job.needed_secrets().contains(&key.name))
         {
-            return Err(SecretReason::InUse { key: key.clone(), job: job.clone() }.into());
+            let hint = format!("first remove it from that job, or: covey stop {job}");
+            return Err(Refusal::conflict(format_args!("the job {job} needs the secret {key}"), &hint).into());
         }
         self.secrets.remove(key);
         Ok(CHANGED)
-    }
-}
-
-/// Why the ledger rejects a change of a secret.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum SecretReason {
-    BadName { key: JobKey },
-    TooMany { owner: String },
-    NotFound { key: JobKey },
-    InUse { key: JobKey, job: JobKey },
-}
-
-impl SecretReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::BadName { key } => {
-                let message = format!("a secret cannot be named `{}`", key.to_string().escape_debug());
-                Refusal::invalid(message).with_hint(SECRET_NAME_RULE)
-            }
-            Self::TooMany { owner } => {
-                let most = MAX_OWNER_BYTES >> 20;
-
-                let message =
-                    format!("`{owner}` may have at most {MAX_SECRETS} secrets, with {most} MiB together");
-                Refusal::over_quota(message, "`covey secret rm NAME` deletes one")
-            }
-            Self::NotFound { key } => Refusal::no_secret(key).with_hint("`covey secret ls` lists them"),
-            Self::InUse { key, job } => {
-                let hint = format!("first remove it from that job, or: covey stop {job}");
-                Refusal::conflict(format_args!("the job {job} needs the secret {key}"), &hint)
-            }
-        }
     }
 }
 

@@ -96,7 +96,8 @@ impl Ledger {
         for_ms: Option<u64>,
     ) -> Result<Answer, Rejection> {
         if for_ms.is_some_and(|ms| !LENGTH_RANGE_MS.contains(&ms)) {
-            return Err(FreezeReason::BadLength.into());
+            let hint = "without --for, it lasts until `covey cell thaw`";
+            return Err(Refusal::invalid("a freeze lasts from a second to a year").with_hint(hint).into());
         }
         let until_ms = for_ms.map(|ms| at.ms.saturating_add(ms));
         let begun = self.freeze.clone().unwrap_or(Freeze { since_ms: at.ms, until_ms, by: at.by.cloned() });
@@ -146,24 +147,6 @@ impl Ledger {
         for (key, asked) in all {
             if let Some(record) = self.jobs.get_mut(&key) {
                 Arc::make_mut(record).ask(at, asked);
-            }
-        }
-    }
-}
-
-/// Why the ledger rejects a freeze.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum FreezeReason {
-    BadLength,
-}
-
-impl FreezeReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::BadLength => {
-                let hint = "without --for, it lasts until `covey cell thaw`";
-                Refusal::invalid("a freeze lasts from a second to a year").with_hint(hint)
             }
         }
     }

@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 use super::recovery::Recovery;
 use crate::{
     Completion, JobRecord, Ledger, Member, PrincipalRecord, Quota, Rejection, SecretKey, SecretRecord,
-    Settings, TokenRecord, context::Context, jobs::summary::MAX_ENDED_JOBS, wording::excerpt,
+    Settings, TokenRecord, context::Context, jobs::summary::MAX_ENDED_JOBS,
 };
 
 /// Maximum number of held changes. Nodes keep any others until there is room.
@@ -283,7 +283,9 @@ impl Ledger {
             return Ok(false);
         }
         if self.recoveries.held.len() >= MAX_HELD {
-            return Err(HeldReason::TooMany.into());
+            return Err(
+                Refusal::conflict(format_args!("{MAX_HELD} changes are held"), "upgrade all nodes").into()
+            );
         }
         let held = self.without_retired(held);
         let recoveries = Arc::make_mut(&mut self.recoveries);
@@ -303,24 +305,26 @@ impl Ledger {
         if let Item::Job(key, job) = &held.item
             && self.job_by_uid(job.uid).is_some_and(|(other, _)| other != key)
         {
-            return Err(HeldReason::UidTaken { name: excerpt(name) }.into());
+            return Err(cannot_adopt(name, "another job has its uid, so its file has to be run again").into());
         }
         if let Item::Secret(key, secret) = &held.item
             && held.change != HeldChange::Removed
             && self.secrets.get(key).is_some_and(|now| now.sealed.authority != secret.sealed.authority)
         {
-            return Err(HeldReason::SecretUnreadable { name: excerpt(name) }.into());
+            return Err(cannot_adopt(
+                name,
+                "only an earlier authority can read this value, and the secret was set again",
+            )
+            .into());
         }
         let Item::Node(id, member) = &held.item else { return Ok(()) };
         let is_namesake =
             |(other, known): (&NodeId, &Member)| other != id && known.name.eq_ignore_ascii_case(&member.name);
         let why = match held.change {
-            HeldChange::Removed if self.placer == Some(*id) => {
-                HeldReason::NodeIsPlacer { name: excerpt(name) }
-            }
+            HeldChange::Removed if self.placer == Some(*id) => cannot_adopt(name, "the node is the placer"),
             HeldChange::Removed => return Ok(()),
-            _ if self.removed.contains(id) => HeldReason::NodeRemoved { name: excerpt(name) },
-            _ if self.roster.iter().any(is_namesake) => HeldReason::NodeNameTaken { name: excerpt(name) },
+            _ if self.removed.contains(id) => cannot_adopt(name, "the node was removed from the cell"),
+            _ if self.roster.iter().any(is_namesake) => cannot_adopt(name, "another node has this name"),
             _ => return Ok(()),
         };
         Err(why.into())
@@ -427,36 +431,4 @@ impl Ledger {
 
 fn cannot_adopt(name: &str, why: &str) -> Refusal {
     Refusal::conflict(format_args!("{name} cannot be adopted: {why}"), "repeat the change instead")
-}
-
-/// Why the ledger rejects a held change, or its adoption.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum HeldReason {
-    TooMany,
-    UidTaken { name: String },
-    SecretUnreadable { name: String },
-    NodeIsPlacer { name: String },
-    NodeRemoved { name: String },
-    NodeNameTaken { name: String },
-}
-
-impl HeldReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::TooMany => {
-                Refusal::conflict(format_args!("{MAX_HELD} changes are held"), "upgrade all nodes")
-            }
-            Self::UidTaken { name } => {
-                cannot_adopt(name, "another job has its uid, so its file has to be run again")
-            }
-            Self::SecretUnreadable { name } => cannot_adopt(
-                name,
-                "only an earlier authority can read this value, and the secret was set again",
-            ),
-            Self::NodeIsPlacer { name } => cannot_adopt(name, "the node is the placer"),
-            Self::NodeRemoved { name } => cannot_adopt(name, "the node was removed from the cell"),
-            Self::NodeNameTaken { name } => cannot_adopt(name, "another node has this name"),
-        }
-    }
 }

@@ -41,34 +41,13 @@ impl LogSettings {
     }
 }
 
-/// Why the ledger rejects a change of the [`LogSettings`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum LogReason {
-    BadUrl,
-    NoReceiver,
-    NoSecret,
-}
-
-impl LogReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        Refusal::invalid(match self {
-            Self::BadUrl => LogSettings::URL_RULE,
-            Self::NoReceiver => "logs-headers needs a receiver: also set logs=URL",
-            Self::NoSecret => {
-                "logs-headers must name an existing secret: create it with `covey secret set NAME`"
-            }
-        })
-    }
-}
-
 impl Ledger {
     /// Returns the receiver that results from `change`.
     pub(crate) fn changed_log_forwarding(
         &self,
         change: &LogSettings,
         now_ms: u64,
-    ) -> Result<Option<LogForwarding>, LogReason> {
+    ) -> Result<Option<LogForwarding>, Refusal> {
         let old = self.settings.log_forwarding.as_ref();
         let url = change.logs.as_deref().or(old.map(|old| old.url.as_str())).unwrap_or_default();
         let headers = match change.logs_headers.as_deref() {
@@ -76,19 +55,27 @@ impl Ledger {
             None => old.filter(|old| old.url == url).and_then(|old| old.headers.clone()),
             Some("") => None,
             Some(secret) => {
-                let (owner, name) = secret.split_once('/').ok_or(LogReason::NoSecret)?;
+                let (owner, name) = secret.split_once('/').ok_or_else(no_secret)?;
                 let key = SecretKey { owner: owner.into(), name: name.into() };
-                self.secrets.get(&key).ok_or(LogReason::NoSecret)?;
+                self.secrets.get(&key).ok_or_else(no_secret)?;
                 Some(key)
             }
         };
         if url.is_empty() {
-            return if headers.is_some() { Err(LogReason::NoReceiver) } else { Ok(None) };
+            return if headers.is_some() {
+                Err(Refusal::invalid("logs-headers needs a receiver: also set logs=URL"))
+            } else {
+                Ok(None)
+            };
         }
         if !LogSettings::is_url(url) {
-            return Err(LogReason::BadUrl);
+            return Err(Refusal::invalid(LogSettings::URL_RULE));
         }
         let since_ms = old.map_or(now_ms, |old| old.since_ms);
         Ok(Some(LogForwarding { url: url.into(), headers, since_ms }))
     }
+}
+
+fn no_secret() -> Refusal {
+    Refusal::invalid("logs-headers must name an existing secret: create it with `covey secret set NAME`")
 }

@@ -120,18 +120,33 @@ impl Ledger {
     pub(crate) fn check_range(&self, range: Ipv4Net) -> Result<(), Rejection> {
         let is_private = range.addr().is_private() || SHARED_SPACE.contains(&range);
         if range.prefix_len() != RANGE_PREFIX || range != range.trunc() || !is_private {
-            return Err(NetworkReason::BadRange { range }.into());
+            return Err(Refusal::invalid(format_args!("{range} cannot be the range of a cell"))
+                .with_hint("use a private /16 network, such as 10.61.0.0/16")
+                .into());
         }
         if self.network.ranges == [range] {
             return Ok(());
         }
         if self.ranges_in_use().contains(&range) {
-            return Err(NetworkReason::InUse { range }.into());
+            return Err(Refusal::conflict(
+                format_args!("nodes still have addresses in {range} from before the last change"),
+                "choose another range",
+            )
+            .into());
         }
         for member in self.roster.values() {
             if let Some(&route) = member.network.routes.iter().find(|route| overlaps(**route, range)) {
                 let node = member.name.clone();
-                return Err(NetworkReason::Overlap { range, route, node, free: self.free_range() }.into());
+                let free = self.free_range();
+                let hint = match free {
+                    Some(free) => format!("{free} is free on all nodes"),
+                    None => "remove that route, or choose another range".into(),
+                };
+                return Err(Refusal::conflict(
+                    format_args!("{range} overlaps the route {route} of {node}"),
+                    &hint,
+                )
+                .into());
             }
         }
         Ok(())
@@ -233,35 +248,4 @@ fn reported_routes(report: &NodeNetwork) -> &[Ipv4Net] {
 
 fn reported_addresses(report: &NodeNetwork) -> &[Ipv4Addr] {
     report.addresses.get(..MAX_MACHINE_ADDRESSES).unwrap_or(&report.addresses)
-}
-
-/// Why the ledger rejects a range.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum NetworkReason {
-    BadRange { range: Ipv4Net },
-    InUse { range: Ipv4Net },
-    Overlap { range: Ipv4Net, route: Ipv4Net, node: String, free: Option<Ipv4Net> },
-}
-
-impl NetworkReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::BadRange { range } => {
-                Refusal::invalid(format_args!("{range} cannot be the range of a cell"))
-                    .with_hint("use a private /16 network, such as 10.61.0.0/16")
-            }
-            Self::InUse { range } => Refusal::conflict(
-                format_args!("nodes still have addresses in {range} from before the last change"),
-                "choose another range",
-            ),
-            Self::Overlap { range, route, node, free } => {
-                let hint = match free {
-                    Some(free) => format!("{free} is free on all nodes"),
-                    None => "remove that route, or choose another range".into(),
-                };
-                Refusal::conflict(format_args!("{range} overlaps the route {route} of {node}"), &hint)
-            }
-        }
-    }
 }

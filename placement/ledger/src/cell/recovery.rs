@@ -184,7 +184,8 @@ impl Ledger {
         step: &RecoveryStep,
     ) -> Result<Answer, Rejection> {
         if self.recoveries.is_empty() {
-            return Err(RecoveryReason::NeverRecovered.into());
+            let message = "a majority of the voters answers, and this cell was never recovered";
+            return Err(Refusal::conflict(message, "`covey cell doctor` shows what is wrong").into());
         }
         let changed = match step {
             RecoveryStep::Returned(node) => Arc::make_mut(&mut self.recoveries).unheard.remove(node),
@@ -214,23 +215,5 @@ impl Ledger {
 fn trim<T: Ord>(decisions: &mut BTreeSet<T>) {
     while decisions.len() > MAX_DECISIONS {
         decisions.pop_first();
-    }
-}
-
-/// Why the ledger rejects a step of a recovery.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum RecoveryReason {
-    NeverRecovered,
-}
-
-impl RecoveryReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::NeverRecovered => {
-                let message = "a majority of the voters answers, and this cell was never recovered";
-                Refusal::conflict(message, "`covey cell doctor` shows what is wrong")
-            }
-        }
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     Answer, Completion, CurrentCount, Expect, Holder, Lease, Ledger, Member, MemberNetwork, NewBounds,
     PrincipalRecord, Quota, Rejection, Role, Settings, Share, Submission, SystemNodes, Team,
     access::bounds::check_owner,
-    addons::backups::{BackupReason, BackupStore, SnapshotSchedule},
+    addons::backups::{BackupStore, SnapshotSchedule},
     answer::CHANGED,
     context::Context,
     wording::excerpt,
@@ -157,8 +157,10 @@ impl Ledger {
         let documents = part.jobs.iter().map(|job| (&job.submission.job, &job.submission.document));
         new.check_against_others(&documents.collect::<Vec<_>>(), true)?;
         for (part, job) in (0..).zip(&part.jobs) {
-            new.restore_job(&Context { part, ..*at }, job)
-                .map_err(|cause| RestoreReason::Job { job: job.submission.job.clone(), cause })?;
+            new.restore_job(&Context { part, ..*at }, job).map_err(|cause| {
+                let refusal = cause.refusal();
+                Refusal { message: format!("{}: {}", job.submission.job, refusal.message), ..refusal }
+            })?;
             new.await_restored_volumes(at, &job.submission.job);
         }
         new.choose_ports(part.jobs.iter().map(|job| &job.submission.job));
@@ -268,24 +270,6 @@ impl Ledger {
     }
 }
 
-/// Why the ledger rejects a part of a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum RestoreReason {
-    Job { job: JobKey, cause: Rejection },
-}
-
-impl RestoreReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::Job { job, cause } => {
-                let refusal = cause.refusal();
-                Refusal { message: format!("{}: {}", job, refusal.message), ..refusal }
-            }
-        }
-    }
-}
-
 /// An admin's command to configure backups or restore a snapshot.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -310,11 +294,15 @@ impl Ledger {
 
     pub(crate) fn schedule_snapshots(&mut self, new: Option<&SnapshotSchedule>) -> Result<(), Rejection> {
         if let Some(SnapshotSchedule { schedule, keep }) = new {
-            schedule
-                .calendar()
-                .map_err(|why| BackupReason::BadSchedule { why: excerpt(&why.to_string()) })?;
+            schedule.calendar().map_err(|why| {
+                let why = excerpt(&why.to_string());
+                Refusal::invalid(format_args!("the schedule is not valid: {why}"))
+            })?;
             if !(1..=MAX_KEPT_BACKUPS).contains(keep) {
-                return Err(BackupReason::BadKeep { keep: *keep }.into());
+                return Err(Refusal::invalid(format_args!(
+                    "1 to {MAX_KEPT_BACKUPS} snapshots can be kept, not {keep}"
+                ))
+                .into());
             }
         }
         self.settings.backups.snapshots = new.cloned();

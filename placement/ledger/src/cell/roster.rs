@@ -69,18 +69,25 @@ impl Ledger {
         addr: Option<&str>,
     ) -> Result<(u64, bool), Rejection> {
         if !name::is_node(name) {
-            return Err(RosterReason::BadName { name: excerpt(name) }.into());
+            let name = excerpt(name);
+            let message = format_args!("`{name}` cannot be the name of a node");
+            let hint = "a letter, then letters, digits or `-`, at most 63: --name NAME";
+            return Err(Refusal::invalid(message).with_hint(hint).into());
         }
         if let Some(addr) = addr {
             check_address(addr)?;
         }
         if self.removed.contains(&node) {
-            return Err(RosterReason::Removed { node }.into());
+            let message = format_args!("the node {node} was removed from this cell");
+            let hint = "give its agent an empty data directory: then it joins as a new node";
+            return Err(Refusal::denied(message, hint).into());
         }
         // DNS names are case-insensitive, so `Web1` and `web1` are equal.
         let same = |member: &Member| member.name.eq_ignore_ascii_case(name);
         if let Some((other, member)) = self.roster.iter().find(|(id, member)| same(member) && **id != node) {
-            return Err(RosterReason::NameTaken { name: member.name.clone(), other: *other }.into());
+            let message = format_args!("the name `{}` belongs to the node {other}", member.name);
+            let hint = "choose another name with --name, or remove the old node with `covey node rm`";
+            return Err(Refusal::conflict(message, hint).into());
         }
         let old = self.roster.get(&node);
         let mut member = old.cloned().unwrap_or(Member { admitted: at.index, ..Member::default() });
@@ -111,7 +118,8 @@ impl Ledger {
             return Ok(UNCHANGED);
         }
         if self.placer == Some(node) {
-            return Err(RosterReason::IsPlacer { node }.into());
+            let message = format_args!("the node {node} is the placer");
+            return Err(Refusal::conflict(message, "stop its agent, and another node takes over").into());
         }
         if self.roster.remove(&node).ok_or_else(|| no_node(node))?.worker.is_some() {
             self.entrusted.insert(node, Default::default());
@@ -134,7 +142,9 @@ impl Ledger {
         within_ms: Option<u64>,
     ) -> Result<Answer, Rejection> {
         if within_ms.is_some_and(|ms| ms > MAX_DRAIN_MS) {
-            return Err(RosterReason::DeadlineTooFar.into());
+            return Err(Refusal::invalid("the deadline is more than a year away")
+                .with_hint("leave it out")
+                .into());
         }
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         if let Some(within_ms) = within_ms {
@@ -163,10 +173,13 @@ impl Ledger {
             let bad_address = key == model::node::PUBLIC_ADDRESS_LABEL
                 && value.as_deref().is_some_and(|text| text.parse::<std::net::Ipv4Addr>().is_err());
             if bad_address {
-                return Err(RosterReason::BadPublicAddress.into());
+                return Err(
+                    Refusal::invalid("public.address must be an IPv4 address, such as 203.0.113.5").into()
+                );
             }
             if bad_key || is_role || !fits(key) || !value.as_deref().is_none_or(fits) {
-                return Err(RosterReason::BadLabel { key: excerpt(key) }.into());
+                let key = excerpt(key);
+                return Err(Refusal::invalid(format_args!("`{key}` cannot be set as a label")).into());
             }
         }
         let mut new = member.labels.clone();
@@ -177,7 +190,7 @@ impl Ledger {
             }
         }
         if new.len() > MAX_LABELS {
-            return Err(RosterReason::TooManyLabels.into());
+            return Err(Refusal::invalid(format_args!("a node can have at most {MAX_LABELS} labels")).into());
         }
         Ok(store(&mut member.labels, new))
     }
@@ -186,69 +199,14 @@ impl Ledger {
 fn check_address(addr: &str) -> Result<(), Rejection> {
     match addr.parse::<std::net::SocketAddr>() {
         Ok(_) => Ok(()),
-        Err(_) => Err(RosterReason::BadAddress { addr: excerpt(addr) }.into()),
+        Err(_) => {
+            let addr = excerpt(addr);
+            Err(Refusal::invalid(format_args!("`{addr}` is not an address, IP:PORT")).into())
+        }
     }
 }
 
 pub(crate) fn no_node(node: NodeId) -> Rejection {
-    RosterReason::NotFound { node }.into()
-}
-
-/// Why the ledger rejects a change of a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum RosterReason {
-    BadName { name: String },
-    Removed { node: NodeId },
-    NameTaken { name: String, other: NodeId },
-    IsPlacer { node: NodeId },
-    DeadlineTooFar,
-    BadPublicAddress,
-    BadLabel { key: String },
-    TooManyLabels,
-    BadAddress { addr: String },
-    NotFound { node: NodeId },
-}
-
-impl RosterReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::BadName { name } => {
-                let message = format_args!("`{name}` cannot be the name of a node");
-                let hint = "a letter, then letters, digits or `-`, at most 63: --name NAME";
-                Refusal::invalid(message).with_hint(hint)
-            }
-            Self::Removed { node } => {
-                let message = format_args!("the node {node} was removed from this cell");
-                let hint = "give its agent an empty data directory: then it joins as a new node";
-                Refusal::denied(message, hint)
-            }
-            Self::NameTaken { name, other } => {
-                let message = format_args!("the name `{}` belongs to the node {other}", name);
-                let hint = "choose another name with --name, or remove the old node with `covey node rm`";
-                Refusal::conflict(message, hint)
-            }
-            Self::IsPlacer { node } => {
-                let message = format_args!("the node {node} is the placer");
-                Refusal::conflict(message, "stop its agent, and another node takes over")
-            }
-            Self::DeadlineTooFar => {
-                Refusal::invalid("the deadline is more than a year away").with_hint("leave it out")
-            }
-            Self::BadPublicAddress => {
-                Refusal::invalid("public.address must be an IPv4 address, such as 203.0.113.5")
-            }
-            Self::BadLabel { key } => Refusal::invalid(format_args!("`{key}` cannot be set as a label")),
-            Self::TooManyLabels => {
-                Refusal::invalid(format_args!("a node can have at most {MAX_LABELS} labels"))
-            }
-            Self::BadAddress { addr } => {
-                Refusal::invalid(format_args!("`{addr}` is not an address, IP:PORT"))
-            }
-            Self::NotFound { node } => {
-                let hint = "`covey node ls` lists the nodes";
-                Refusal::not_found(format_args!("there is no node {node} in the roster"), hint)
-            }
-        }
-    }
+    let hint = "`covey node ls` lists the nodes";
+    Refusal::not_found(format_args!("there is no node {node} in the roster"), hint).into()
 }

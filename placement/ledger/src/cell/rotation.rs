@@ -128,7 +128,11 @@ impl Ledger {
     pub(crate) fn check_sealed(&self, command: &Command) -> Result<(), Rejection> {
         let retired = self.rotation.as_ref().filter(|rotation| !rotation.is_running());
         if retired.is_some_and(|rotation| command.sealed().iter().any(|it| it.authority == rotation.old)) {
-            return Err(RotationReason::RetiredAuthority.into());
+            return Err(Refusal::conflict(
+                "the cell's authority was replaced just now",
+                "repeat the command",
+            )
+            .into());
         }
         Ok(())
     }
@@ -188,11 +192,14 @@ impl Ledger {
 
     fn start_rotation(&mut self, at: &Context<'_>, old: &CellId, grace_ms: u64) -> Result<Answer, Rejection> {
         if !GRACE_RANGE_MS.contains(&grace_ms) {
-            return Err(RotationReason::BadGrace.into());
+            return Err(Refusal::invalid("the grace period of a rotation must be from 1 s to 48 h").into());
         }
         if let Some(running) = self.running_rotation() {
             let by = running.by.as_ref().map_or("covey", |by| &by.0);
-            return Err(RotationReason::Running { by: by.to_string() }.into());
+            let hint = "`covey cell rotate --finish` waits for it to end; then you can start another";
+            return Err(
+                Refusal::conflict(format_args!("a rotation that {by} has started is running"), hint).into()
+            );
         }
         let members: BTreeSet<NodeId> = self.roster.keys().copied().collect();
         self.rotation = Some(Arc::new(Rotation {
@@ -209,29 +216,5 @@ impl Ledger {
             missed: self.missed_rotation(),
         }));
         Ok(CHANGED)
-    }
-}
-
-/// Why the ledger rejects a rotation, or a value that a rotation has made unreadable.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum RotationReason {
-    RetiredAuthority,
-    BadGrace,
-    Running { by: String },
-}
-
-impl RotationReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::RetiredAuthority => {
-                Refusal::conflict("the cell's authority was replaced just now", "repeat the command")
-            }
-            Self::BadGrace => Refusal::invalid("the grace period of a rotation must be from 1 s to 48 h"),
-            Self::Running { by } => {
-                let hint = "`covey cell rotate --finish` waits for it to end; then you can start another";
-                Refusal::conflict(format_args!("a rotation that {by} has started is running"), hint)
-            }
-        }
     }
 }

@@ -6,7 +6,7 @@ use model::{error::Refusal, network::Ipv4Net};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::log_forwarding::{LogForwarding, LogReason};
+use super::log_forwarding::LogForwarding;
 use crate::{AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Rejection, UnknownFields};
 
 /// The valid range of `lost_after_ms`. Shorter values would move tasks after every network glitch, and longer
@@ -112,7 +112,8 @@ impl Ledger {
         new.log_forwarding = log_forwarding;
         if let Some(ms) = lost_after_ms {
             if !LOST_AFTER_RANGE_MS.contains(&ms) {
-                return Err(SettingsReason::LostAfter { ms }.into());
+                let message = format_args!("lost_after is from 100 ms to 24 h, not {ms} ms");
+                return Err(Refusal::invalid(message).into());
             }
             new.lost_after_ms = ms;
         }
@@ -120,13 +121,16 @@ impl Ledger {
             self.check_range(range)?;
         }
         if node_loss.brake_rate == Some(0) {
-            return Err(SettingsReason::BrakeRate.into());
+            return Err(Refusal::invalid(
+                "brake-rate must be at least 1: the brake never stops replacements",
+            )
+            .into());
         }
         if node_loss.brake_nodes.is_some_and(|nodes| nodes < 2) {
-            return Err(SettingsReason::BrakeNodes.into());
+            return Err(Refusal::invalid("brake-nodes must be at least 2").into());
         }
         if node_loss.recover_after_ms.is_some_and(|ms| (1..MIN_RECOVER_AFTER_MS).contains(&ms)) {
-            return Err(SettingsReason::RecoverAfter.into());
+            return Err(Refusal::invalid("recover-after must be at least 5 s, or `never`").into());
         }
         new.node_loss = NodeLossSettings {
             recover_after_ms: node_loss.recover_after_ms.or(new.node_loss.recover_after_ms),
@@ -138,33 +142,5 @@ impl Ledger {
         let has_changed = self.settings != new;
         self.settings = new;
         Ok(Answer::done(has_moved || has_changed))
-    }
-}
-
-/// Why the ledger rejects a setting of the cell.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum SettingsReason {
-    LostAfter { ms: u64 },
-    BrakeRate,
-    BrakeNodes,
-    RecoverAfter,
-    Logs(LogReason),
-}
-
-impl SettingsReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::LostAfter { ms } => {
-                let message = format_args!("lost_after is from 100 ms to 24 h, not {ms} ms");
-                Refusal::invalid(message)
-            }
-            Self::BrakeRate => {
-                Refusal::invalid("brake-rate must be at least 1: the brake never stops replacements")
-            }
-            Self::Logs(reason) => reason.refusal(),
-            Self::BrakeNodes => Refusal::invalid("brake-nodes must be at least 2"),
-            Self::RecoverAfter => Refusal::invalid("recover-after must be at least 5 s, or `never`"),
-        }
     }
 }

@@ -147,12 +147,13 @@ impl Ledger {
     /// ledger's level.
     pub fn check_release(&self, release: &Release) -> Result<(), Rejection> {
         if release.level < self.level {
-            return Err(UpgradeReason::ReleaseTooOld {
-                version: excerpt(&release.version),
-                known: release.level,
-                present: self.level,
-            }
-            .into());
+            let message = format_args!(
+                "covey {} knows ledger level {}, and the cell has level {}: it could not read the ledger",
+                excerpt(&release.version),
+                release.level,
+                self.level
+            );
+            return Err(Refusal::conflict(message, "a finished upgrade cannot be rolled back").into());
         }
         match self.running_upgrade() {
             Some(other) if other.release != *release => Err(other.still_running_refusal()),
@@ -218,36 +219,12 @@ impl Ledger {
 
 impl Upgrade {
     fn still_running_refusal(&self) -> Rejection {
-        UpgradeReason::Running { version: excerpt(&self.release.version) }.into()
-    }
-}
-
-/// Why the ledger rejects an upgrade.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum UpgradeReason {
-    ReleaseTooOld { version: String, known: u32, present: u32 },
-    Running { version: String },
-}
-
-impl UpgradeReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::ReleaseTooOld { version, known, present } => {
-                let message = format_args!(
-                    "covey {} knows ledger level {}, and the cell has level {}: it could not read the ledger",
-                    version, known, present
-                );
-                Refusal::conflict(message, "a finished upgrade cannot be rolled back")
-            }
-            Self::Running { version } => {
-                let message = format_args!("the upgrade to covey {} has not ended", version);
-                Refusal::conflict(
-                    message,
-                    "`covey cell upgrade --status` shows it, `covey cell upgrade --abort` ends it",
-                )
-            }
-        }
+        let message = format_args!("the upgrade to covey {} has not ended", excerpt(&self.release.version));
+        Refusal::conflict(
+            message,
+            "`covey cell upgrade --status` shows it, `covey cell upgrade --abort` ends it",
+        )
+        .into()
     }
 }
 

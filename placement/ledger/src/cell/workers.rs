@@ -208,7 +208,8 @@ impl Ledger {
                 member.leaving = true;
             }
             (WorkerStep::Demote { .. }, None) if self.placer == Some(node) => {
-                return Err(WorkerReason::IsPlacer { name: old.name }.into());
+                let message = format_args!("{} is the placer", old.name);
+                return Err(Refusal::conflict(message, "repeat the command").into());
             }
             (WorkerStep::Demote { worker, entrusted: kept }, None) => {
                 self.check_other_full_node(node)?;
@@ -224,11 +225,20 @@ impl Ledger {
             (WorkerStep::SetCapacity(changes), Some(Worker { capacity: Some(capacity), .. })) => {
                 capacity.0.extend(changes.0.clone());
                 if capacity.0.len() > MAX_WORKER_RESOURCES {
-                    return Err(WorkerReason::TooManyResources.into());
+                    return Err(Refusal::invalid(format_args!(
+                        "a worker can have at most {MAX_WORKER_RESOURCES} resources"
+                    ))
+                    .into());
                 }
             }
             (WorkerStep::SetCapacity(_), _) => {
-                return Err(WorkerReason::NoCapacity { name: old.name }.into());
+                let message =
+                    format_args!("{} is not a worker, or has not reported its capacity yet", old.name);
+                return Err(Refusal::conflict(
+                    message,
+                    "set a full node's capacity on its agent: covey node agent --capacity",
+                )
+                .into());
             }
             (WorkerStep::Entrust(tasks), Some(_)) => {
                 let entrusted = Arc::make_mut(&mut entrusted);
@@ -260,41 +270,7 @@ impl Ledger {
         if self.full_nodes().any(|(id, member)| *id != node && !member.leaving) {
             return Ok(());
         }
-        Err(WorkerReason::LastFullNode.into())
-    }
-}
-
-/// Why the ledger rejects a change of a worker.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum WorkerReason {
-    IsPlacer { name: String },
-    TooManyResources,
-    NoCapacity { name: String },
-    LastFullNode,
-}
-
-impl WorkerReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::IsPlacer { name } => {
-                let message = format_args!("{} is the placer", name);
-                Refusal::conflict(message, "repeat the command")
-            }
-            Self::TooManyResources => {
-                Refusal::invalid(format_args!("a worker can have at most {MAX_WORKER_RESOURCES} resources"))
-            }
-            Self::NoCapacity { name } => {
-                let message = format_args!("{} is not a worker, or has not reported its capacity yet", name);
-                Refusal::conflict(
-                    message,
-                    "set a full node's capacity on its agent: covey node agent --capacity",
-                )
-            }
-            Self::LastFullNode => {
-                let hint = "first add a node with `covey cell token`, or run `covey node promote NODE`";
-                Refusal::conflict("the cell would be left without a full node", hint)
-            }
-        }
+        let hint = "first add a node with `covey cell token`, or run `covey node promote NODE`";
+        Err(Refusal::conflict("the cell would be left without a full node", hint).into())
     }
 }

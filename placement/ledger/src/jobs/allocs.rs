@@ -6,11 +6,10 @@ use model::{
     change::growth,
     error::Refusal,
     ids::JobKey,
-    job::{Band, Job, Kind},
+    job::{Job, Kind},
     obstacle::{format_amount, resource_name},
     resources::Resources,
 };
-use serde::{Deserialize, Serialize};
 
 use crate::{JobRecord, Ledger, Rejection};
 
@@ -33,7 +32,9 @@ impl Ledger {
             } else if record.stored().is_alloc_set() {
                 let band = |record: &JobRecord| record.job().ok().map(|job| job.band);
                 if before.is_some_and(|before| band(before) != band(record)) {
-                    return Err(AllocReason::BandChanged { key: (*key).clone() }.into());
+                    let hint = format!("`covey stop {key}`, then run it again");
+                    let message = format_args!("the band of the alloc set {key} cannot change");
+                    return Err(Refusal::conflict(message, &hint).into());
                 }
                 if let Some(before) = before {
                     self.check_shrinking(key, &*before.job()?, &*record.job()?)?;
@@ -60,43 +61,58 @@ impl Ledger {
         };
         let shrinks = |name: &&String| new.task.request.get(name) < old.task.request.get(name);
         let Some(name) = quota.limits.0.keys().find(shrinks) else { return Ok(()) };
-        Err(AllocReason::ShrinksUnderQuota { key: key.clone(), name: name.clone() }.into())
+        let message = format!(
+            "{}: the allocs of {key} count against a quota, so they cannot shrink while they run",
+            resource_name(name)
+        );
+        Err(Refusal::conflict(message, &format!("`covey stop {key}`, then run it again")).into())
     }
 
     fn check_set(&self, key: &JobKey) -> Result<(), Rejection> {
         let parse = |record: &Arc<JobRecord>| (!record.is_ended()).then(|| record.job().ok())?;
         let Some(set) = self.jobs.get(key).and_then(parse).filter(|set| set.kind == Kind::Alloc) else {
-            return Err(AllocReason::NoSet { key: key.clone() }.into());
+            let hint =
+                "run a job of this name with kind = \"alloc\" first, or both together: covey run FILE FILE";
+            return Err(Refusal::invalid(format_args!("there is no running alloc set {key}"))
+                .with_hint(hint)
+                .into());
         };
         let records = self.jobs_of(&key.owner).map(|(_, record)| record);
         let inside = records.filter(|record| record.stored().alloc() == Some(key.name.as_str()));
         let jobs: Vec<Arc<Job>> = inside.filter_map(parse).take(MAX_JOBS_IN_SET + 1).collect();
         if jobs.len() > MAX_JOBS_IN_SET {
-            return Err(AllocReason::TooManyJobs { key: key.clone() }.into());
+            return Err(Refusal::invalid(format_args!(
+                "the alloc set {key} can have at most {MAX_JOBS_IN_SET} jobs"
+            ))
+            .into());
         }
         if let Some(job) = jobs.iter().find(|job| job.band != set.band || job.priority > set.priority) {
-            return Err(AllocReason::OtherBand {
-                job: job.name.clone(),
-                band: job.band,
-                priority: job.priority,
-                set: set.name.clone(),
-                set_band: set.band,
-                set_priority: set.priority,
-            }
-            .into());
+            let band = job.band;
+            let priority = job.priority;
+            let set_band = set.band;
+            let set_priority = set.priority;
+            let message = format_args!(
+                "{} has band {band} and priority {priority}, but its alloc set {} has band {set_band} and priority {set_priority}",
+                job.name, set.name
+            );
+            let hint = "a job needs the band of its alloc set, and at most its priority";
+            return Err(Refusal::invalid(message).with_hint(hint).into());
         }
         let needed = required_resources(&jobs);
         let Some((resource, needed, held)) = set.task.request.first_shortage(&needed) else { return Ok(()) };
         // Deduplicate, because scheduled runs share their schedule's name.
         let names: BTreeSet<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
-        Err(AllocReason::TooSmall {
-            set: set.name.clone(),
-            resource: resource.to_string(),
-            held,
-            needed,
-            names: names.into_iter().map(String::from).collect(),
-        }
-        .into())
+        let names = Vec::from_iter(names).join(", ");
+        let needed = format_amount(resource, needed);
+        let held = format_amount(resource, held);
+        let message = format!(
+            "{}: an alloc of {} holds {held}, but its tasks ({names}) need {needed}",
+            resource_name(resource),
+            set.name
+        );
+        Err(Refusal::invalid(message)
+            .with_hint("make the alloc set larger, or write lower limits for its jobs")
+            .into())
     }
 }
 
@@ -115,62 +131,4 @@ fn required_resources(jobs: &[Arc<Job>]) -> Resources {
     }
     sum.add(&batch);
     sum
-}
-
-/// Why the ledger rejects an alloc set or one of its jobs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum AllocReason {
-    BandChanged { key: JobKey },
-    ShrinksUnderQuota { key: JobKey, name: String },
-    NoSet { key: JobKey },
-    TooManyJobs { key: JobKey },
-    OtherBand { job: String, band: Band, priority: u32, set: String, set_band: Band, set_priority: u32 },
-    TooSmall { set: String, resource: String, held: u64, needed: u64, names: Vec<String> },
-}
-
-impl AllocReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::BandChanged { key } => {
-                let hint = format!("`covey stop {key}`, then run it again");
-                let message = format_args!("the band of the alloc set {key} cannot change");
-                Refusal::conflict(message, &hint)
-            }
-            Self::ShrinksUnderQuota { key, name } => {
-                let message = format!(
-                    "{}: the allocs of {key} count against a quota, so they cannot shrink while they run",
-                    resource_name(name)
-                );
-                Refusal::conflict(message, &format!("`covey stop {key}`, then run it again"))
-            }
-            Self::NoSet { key } => {
-                let hint = "run a job of this name with kind = \"alloc\" first, or both together: covey run FILE FILE";
-                Refusal::invalid(format_args!("there is no running alloc set {key}")).with_hint(hint)
-            }
-            Self::TooManyJobs { key } => {
-                Refusal::invalid(format_args!("the alloc set {key} can have at most {MAX_JOBS_IN_SET} jobs"))
-            }
-            Self::OtherBand { job, band, priority, set, set_band, set_priority } => {
-                let message = format_args!(
-                    "{} has band {} and priority {}, but its alloc set {} has band {} and priority {}",
-                    job, band, priority, set, set_band, set_priority
-                );
-                let hint = "a job needs the band of its alloc set, and at most its priority";
-                Refusal::invalid(message).with_hint(hint)
-            }
-            Self::TooSmall { set, resource, held, needed, names } => {
-                let names = names.join(", ");
-                let needed = format_amount(resource, *needed);
-                let held = format_amount(resource, *held);
-                let message = format!(
-                    "{}: an alloc of {} holds {held}, but its tasks ({names}) need {needed}",
-                    resource_name(resource),
-                    set
-                );
-                Refusal::invalid(message)
-                    .with_hint("make the alloc set larger, or write lower limits for its jobs")
-            }
-        }
-    }
 }

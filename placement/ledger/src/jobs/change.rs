@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
-    error::{ErrorCode, Refusal},
+    error::Refusal,
     ids::{JobKey, Uid, Version},
     job::{
         DocumentError,
@@ -66,11 +66,15 @@ impl Ledger {
                 Ok(answer)
             }
             Some(record) if record.stored().kind() != document.stored().kind() => {
-                Err(JobReason::KindChanged { key: key.clone(), kind: record.stored().kind().to_string() }
-                    .into())
+                let message =
+                    format_args!("job {key} is of kind {}, which cannot change", record.stored().kind());
+                let hint = format!("`covey stop {key}`, then run it again");
+                Err(Refusal::conflict(message, &hint).into())
             }
             Some(record) if record.stored().is_gang() != document.stored().is_gang() => {
-                Err(JobReason::GangChanged { key: key.clone() }.into())
+                let hint = format!("`covey stop {key}`, then run it again");
+                Err(Refusal::conflict(format_args!("`gang` cannot change before job {key} has ended"), &hint)
+                    .into())
             }
             Some(record) => {
                 let answer = record.submit_again(at, key, document, images, again)?;
@@ -108,7 +112,12 @@ impl Ledger {
                 record.check_has_tasks(key)?;
                 record.has(key, index)?;
                 if record.stored().is_gang() {
-                    return Err(JobReason::StopOfMember { key: key.clone(), index }.into());
+                    let hint = format!("`covey stop {key}` stops the whole gang");
+                    return Err(Refusal::conflict(
+                        format_args!("cannot stop {key}/{index} alone, because it belongs to a gang"),
+                        &hint,
+                    )
+                    .into());
                 }
                 // Another index takes its place in the stage, so this one comes back with the old version.
                 if let Some(update) = &mut record.update {
@@ -141,7 +150,8 @@ impl Ledger {
     pub(crate) fn delete(&mut self, key: &JobKey) -> Result<Answer, Rejection> {
         let record = self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?;
         if !record.is_ended() {
-            return Err(JobReason::NotEnded { key: key.clone() }.into());
+            let hint = format!("stop it first: `covey stop {key}`");
+            return Err(Refusal::conflict(format_args!("job {key} has not ended"), &hint).into());
         }
         let answer = record.answer(true);
         self.jobs.remove(key);
@@ -162,7 +172,7 @@ impl Ledger {
     ) -> Result<Answer, Rejection> {
         let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
         if record.stopped {
-            return Err(JobReason::RestartOfStopped { key: key.clone() }.into());
+            return Err(is_stopped(key).into());
         }
         record.check_complete(key)?;
         record.check_has_tasks(key)?;
@@ -173,13 +183,17 @@ impl Ledger {
         let index = index.filter(|_| !record.stored().is_gang());
         let indexes: Vec<u32> = match index {
             Some(index) if record.has_succeeded(index) => {
-                return Err(JobReason::IndexSucceeded { key: key.clone(), index }.into());
+                let hint = "`covey run FILE` runs the job again once it has ended";
+                let message = format_args!("{key}/{index} has succeeded, which is final");
+                return Err(Refusal::conflict(message, hint).into());
             }
             Some(index) => Vec::from([index]),
             None => (0..record.count()).filter(|index| !record.has_succeeded(*index)).collect(),
         };
         if indexes.is_empty() && record.count() > 0 {
-            return Err(JobReason::AllSucceeded { key: key.clone() }.into());
+            let hint = "`covey run FILE` runs the job again once it has ended";
+            let message = format_args!("every index of {key} has succeeded, which is final");
+            return Err(Refusal::conflict(message, hint).into());
         }
         if record.is_finished() {
             record.begin(at);
@@ -201,16 +215,21 @@ impl Ledger {
         expect: &Expect,
     ) -> Result<Answer, Rejection> {
         if count > MAX_COUNT {
-            return Err(JobReason::BadCount { count }.into());
+            return Err(
+                Refusal::invalid(format_args!("count must be from 0 to {MAX_COUNT}, not {count}")).into()
+            );
         }
         let record = self.jobs.get(key).map(|r| &**r);
         check_expected(expect, key, record)?;
         let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
         if record.is_system() {
-            return Err(JobReason::ScaleOfSystemJob { key: key.clone() }.into());
+            let message = format_args!("{key} is a system job: it has one task on each node that fits");
+            return Err(Refusal::invalid(message)
+                .with_hint("`require` and `tolerate` select its nodes")
+                .into());
         }
         if record.stopped {
-            return Err(JobReason::ScaleOfStopped { key: key.clone() }.into());
+            return Err(is_stopped(key).into());
         }
         record.check_complete(key)?;
         let has_range = record.count_range().is_some();
@@ -218,10 +237,21 @@ impl Ledger {
             return Ok(record.answer(false));
         }
         if has_range && count > record.count().max(1) && record.keeps_data() {
-            return Err(JobReason::PinWithData { key: key.clone(), count }.into());
+            let hint = "if each task should have its own data, replace the range in `count` with a number";
+            return Err(Refusal::conflict(
+                    format_args!(
+                        "cannot scale {key} to {count} tasks: it keeps data in volumes, which new tasks would not share"
+                    ),
+                    hint,
+                ).into());
         }
         if record.stored().is_gang() && record.is_finished() {
-            return Err(JobReason::ScaleOfEndedGang { key: key.clone() }.into());
+            let hint = "change `count` in its file, and run it again";
+            return Err(Refusal::conflict(
+                format_args!("cannot scale {key}, because the gang has ended"),
+                hint,
+            )
+            .into());
         }
         if count > record.count() && (record.is_finished() || record.count() == 0) {
             record.begin(at);
@@ -247,10 +277,13 @@ impl Ledger {
         check_expected(expect, key, self.jobs.get(key).map(|record| &**record))?;
         let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
         if record.stopped {
-            return Err(JobReason::ScaleOfStopped { key: key.clone() }.into());
+            return Err(is_stopped(key).into());
         }
         if record.count_range().is_none() {
-            return Err(JobReason::NoRange { key: key.clone() }.into());
+            let message = format_args!("job {key} cannot scale automatically: its count is not a range");
+            return Err(Refusal::invalid(message)
+                .with_hint("give the service a range in its file: count = { min = 1, max = 10 }")
+                .into());
         }
         let Some(pinned) = record.current_count.take_if(|current| current.pinned) else {
             return Ok(record.answer(false));
@@ -269,11 +302,16 @@ fn check(
 ) -> Result<BTreeMap<String, String>, Rejection> {
     let job = document.job()?;
     if job.name != key.name {
-        return Err(JobReason::OtherName { found: job.name.clone(), expected: excerpt(&key.name) }.into());
+        let message =
+            format_args!("the document is for the job `{}`, not for `{}`", job.name, excerpt(&key.name));
+        return Err(Refusal::invalid(message).into());
     }
     let resolved = |image: &str| match images.get(image) {
         Some(digest) => Ok((image.into(), digest.clone())),
-        None => Err(JobReason::UnresolvedImage { image: excerpt(image) }.into()),
+        None => {
+            let image = excerpt(image);
+            Err(Refusal::invalid(format_args!("the image `{image}` was not resolved to a digest")).into())
+        }
     };
     job.images().into_iter().map(resolved).collect()
 }
@@ -284,26 +322,38 @@ fn check_expected(expect: &Expect, key: &JobKey, record: Option<&JobRecord>) -> 
         (Expect::Any, _) | (Expect::Absent, None) => Ok(()),
         (Expect::Absent, Some(record)) if record.is_ended() => Ok(()),
         (Expect::Absent, Some(record)) => {
-            Err(JobReason::Exists { key: key.clone(), version: record.version.number }.into())
+            let message = format_args!("job {key} exists, at version {}", record.version.number);
+            Err(Refusal::conflict(message, "repeat the command, without --create: then it changes the job")
+                .into())
         }
         (Expect::Stopped { .. }, None) => Err(Rejection::no_job(key)),
         (Expect::Stopped { uid }, Some(record)) if record.uid == *uid && record.stopped => {
             record.check_complete(key)
         }
-        (Expect::Stopped { .. }, Some(_)) => Err(JobReason::ChangedSinceRead { key: key.clone() }.into()),
+        (Expect::Stopped { .. }, Some(_)) => Err(changed_since_read(key).into()),
         (Expect::Version { version, .. }, None) => {
-            Err(JobReason::DeletedSinceRead { key: key.clone(), read: version.number }.into())
+            let message =
+                format_args!("job {key} was read at version {}, but was deleted since", version.number);
+            Err(Refusal::conflict(message, CHANGED_MEANWHILE_HINT).into())
         }
         (Expect::Version { uid, version, .. }, Some(record)) if record.uid != *uid => {
-            Err(JobReason::RecreatedSinceRead { key: key.clone(), read: *version, now: record.version }
-                .into())
+            let now = record.version;
+            let message = format_args!(
+                "job {key} was read at version {}; since then it was created again and is at version {}",
+                format_version(*version, now),
+                format_version(now, *version)
+            );
+            Err(Refusal::conflict(message, CHANGED_MEANWHILE_HINT).into())
         }
         (Expect::Version { version, .. }, Some(record)) if record.version != *version => {
-            Err(JobReason::OtherVersion { key: key.clone(), expected: *version, found: record.version }
-                .into())
+            let found = record.version;
+            let read = format_version(*version, found);
+            let now = format_version(found, *version);
+            let message = format_args!("job {key} was read at version {read}, but is at version {now}");
+            Err(Refusal::conflict(message, CHANGED_MEANWHILE_HINT).into())
         }
         (Expect::Version { revision: read @ 1.., .. }, Some(record)) if record.revision != *read => {
-            Err(JobReason::ChangedSinceRead { key: key.clone() }.into())
+            Err(changed_since_read(key).into())
         }
         (Expect::Version { .. }, Some(_)) => Ok(()),
     }
@@ -383,7 +433,8 @@ impl JobRecord {
         if index < count {
             return Ok(());
         }
-        Err(JobReason::NoIndex { key: key.clone(), count, index }.into())
+        let hint = "`covey task ls` lists the tasks";
+        Err(Refusal::not_found(format_args!("job {key} has {count} indexes, no {index}"), hint).into())
     }
 }
 
@@ -392,154 +443,13 @@ const CHANGED_MEANWHILE_HINT: &str = "somebody else changed it meanwhile: repeat
 impl Rejection {
     /// The job does not exist.
     pub(crate) fn no_job(key: &JobKey) -> Rejection {
-        JobReason::NotFound { key: key.clone() }.into()
+        Refusal::no_job(key).into()
     }
 }
 
-/// Quotes the parser. Agents validate a job before they propose it, so the ledger rarely stores this text.
 impl From<DocumentError> for Rejection {
     fn from(error: DocumentError) -> Rejection {
-        JobReason::BadDocument { message: excerpt(&error.message), hint: error.hint.as_deref().map(excerpt) }
-            .into()
-    }
-}
-
-/// Why the ledger rejects a change of a job.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum JobReason {
-    NotFound { key: JobKey },
-    BadDocument { message: String, hint: Option<String> },
-    KindChanged { key: JobKey, kind: String },
-    GangChanged { key: JobKey },
-    StopOfMember { key: JobKey, index: u32 },
-    ScaleOfEndedGang { key: JobKey },
-    NotEnded { key: JobKey },
-    RestartOfStopped { key: JobKey },
-    IndexSucceeded { key: JobKey, index: u32 },
-    AllSucceeded { key: JobKey },
-    BadCount { count: u32 },
-    ScaleOfSystemJob { key: JobKey },
-    ScaleOfStopped { key: JobKey },
-    NoRange { key: JobKey },
-    PinWithData { key: JobKey, count: u32 },
-    OtherName { found: String, expected: String },
-    UnresolvedImage { image: String },
-    Exists { key: JobKey, version: u64 },
-    DeletedSinceRead { key: JobKey, read: u64 },
-    RecreatedSinceRead { key: JobKey, read: Version, now: Version },
-    OtherVersion { key: JobKey, expected: Version, found: Version },
-    ChangedSinceRead { key: JobKey },
-    NoIndex { key: JobKey, count: u32, index: u32 },
-}
-
-impl JobReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::NotFound { key } => Refusal::no_job(key),
-            Self::BadDocument { message, hint } => Refusal::new(ErrorCode::Invalid, message, hint.as_deref()),
-            Self::KindChanged { key, kind } => {
-                let message = format_args!("job {key} is of kind {}, which cannot change", kind);
-                let hint = format!("`covey stop {key}`, then run it again");
-                Refusal::conflict(message, &hint)
-            }
-            Self::GangChanged { key } => {
-                let hint = format!("`covey stop {key}`, then run it again");
-                Refusal::conflict(format_args!("`gang` cannot change before job {key} has ended"), &hint)
-            }
-            Self::StopOfMember { key, index } => {
-                let hint = format!("`covey stop {key}` stops the whole gang");
-                Refusal::conflict(
-                    format_args!("cannot stop {key}/{index} alone, because it belongs to a gang"),
-                    &hint,
-                )
-            }
-            Self::ScaleOfEndedGang { key } => {
-                let hint = "change `count` in its file, and run it again";
-                Refusal::conflict(format_args!("cannot scale {key}, because the gang has ended"), hint)
-            }
-            Self::NotEnded { key } => {
-                let hint = format!("stop it first: `covey stop {key}`");
-                Refusal::conflict(format_args!("job {key} has not ended"), &hint)
-            }
-            Self::RestartOfStopped { key } => {
-                let hint = format!("`covey start {key}` starts it again");
-                Refusal::conflict(format_args!("job {key} is stopped"), &hint)
-            }
-            Self::IndexSucceeded { key, index } => {
-                let hint = "`covey run FILE` runs the job again once it has ended";
-                let message = format_args!("{key}/{index} has succeeded, which is final");
-                Refusal::conflict(message, hint)
-            }
-            Self::AllSucceeded { key } => {
-                let hint = "`covey run FILE` runs the job again once it has ended";
-                let message = format_args!("every index of {key} has succeeded, which is final");
-                Refusal::conflict(message, hint)
-            }
-            Self::BadCount { count } => {
-                Refusal::invalid(format_args!("count must be from 0 to {MAX_COUNT}, not {count}"))
-            }
-            Self::ScaleOfSystemJob { key } => {
-                let message = format_args!("{key} is a system job: it has one task on each node that fits");
-                Refusal::invalid(message).with_hint("`require` and `tolerate` select its nodes")
-            }
-            Self::ScaleOfStopped { key } => {
-                let hint = format!("`covey start {key}` starts it again");
-                Refusal::conflict(format_args!("job {key} is stopped"), &hint)
-            }
-            Self::PinWithData { key, count } => {
-                let hint =
-                    "if each task should have its own data, replace the range in `count` with a number";
-                Refusal::conflict(
-                    format_args!(
-                        "cannot scale {key} to {count} tasks: it keeps data in volumes, which new tasks would not share"
-                    ),
-                    hint,
-                )
-            }
-            Self::NoRange { key } => {
-                let message = format_args!("job {key} cannot scale automatically: its count is not a range");
-                Refusal::invalid(message)
-                    .with_hint("give the service a range in its file: count = { min = 1, max = 10 }")
-            }
-            Self::OtherName { found, expected } => {
-                let message = format_args!("the document is for the job `{}`, not for `{}`", found, expected);
-                Refusal::invalid(message)
-            }
-            Self::UnresolvedImage { image } => {
-                Refusal::invalid(format_args!("the image `{image}` was not resolved to a digest"))
-            }
-            Self::Exists { key, version } => {
-                let message = format_args!("job {key} exists, at version {}", version);
-                Refusal::conflict(message, "repeat the command, without --create: then it changes the job")
-            }
-            Self::DeletedSinceRead { key, read } => {
-                let message = format_args!("job {key} was read at version {}, but was deleted since", read);
-                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
-            }
-            Self::RecreatedSinceRead { key, read, now } => {
-                let message = format_args!(
-                    "job {key} was read at version {}; since then it was created again and is at version {}",
-                    format_version(*read, *now),
-                    format_version(*now, *read)
-                );
-                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
-            }
-            Self::OtherVersion { key, expected, found } => {
-                let read = format_version(*expected, *found);
-                let now = format_version(*found, *expected);
-                let message = format_args!("job {key} was read at version {read}, but is at version {now}");
-                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
-            }
-            Self::ChangedSinceRead { key } => {
-                let message = format_args!("job {key} was changed since it was read");
-                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
-            }
-            Self::NoIndex { key, count, index } => {
-                let hint = "`covey task ls` lists the tasks";
-                Refusal::not_found(format_args!("job {key} has {count} indexes, no {index}"), hint)
-            }
-        }
+        Refusal::from(error).into()
     }
 }
 
@@ -560,4 +470,14 @@ pub enum Expect {
     },
     /// The job has this uid and is stopped. If it is submitted unchanged, it keeps its versions.
     Stopped { uid: Uid },
+}
+
+fn is_stopped(key: &JobKey) -> Refusal {
+    let hint = format!("`covey start {key}` starts it again");
+    Refusal::conflict(format_args!("job {key} is stopped"), &hint)
+}
+
+fn changed_since_read(key: &JobKey) -> Refusal {
+    let message = format_args!("job {key} was changed since it was read");
+    Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
 }

@@ -118,7 +118,7 @@ impl Ledger {
         let generation = last / TOKENS_PER_CELL_GENERATION + SKIPPED_GENERATIONS;
         let (Some(first), Some(next)) = (token_with_offset(generation, 0, at.ms), token(at.cell, at.index))
         else {
-            return Err(LeaseReason::TokensUsedUp.into());
+            return Err(Refusal::invalid("the snapshot's cell has used up all fencing tokens").into());
         };
         self.fencing_offset = self.fencing_offset.max(first.saturating_sub(next));
         Ok(())
@@ -143,21 +143,6 @@ impl Ledger {
             }
         }
         Answer::done(changed)
-    }
-}
-
-/// Why the ledger rejects the fencing tokens of a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum LeaseReason {
-    TokensUsedUp,
-}
-
-impl LeaseReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::TokensUsedUp => Refusal::invalid("the snapshot's cell has used up all fencing tokens"),
-        }
     }
 }
 

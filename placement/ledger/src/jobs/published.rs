@@ -13,7 +13,6 @@ use model::{
     job::{Job, document::StoredJob, stack::Published},
     util::fnv::fnv1a,
 };
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{JobRecord, Ledger, Rejection};
@@ -160,12 +159,7 @@ impl Ledger {
                 if port.wants_free_port() {
                     wanting_free_port.push(job);
                 } else if let Some(other) = taken.insert(port.key(), job).filter(|other| *other != job) {
-                    return Err(PortReason::Taken {
-                        job: job.clone(),
-                        port: port.to_string(),
-                        other: other.clone(),
-                    }
-                    .into());
+                    return Err(port_taken(job, &port, other).into());
                 }
             }
         }
@@ -174,7 +168,12 @@ impl Ledger {
             [80, 443].into_iter().find_map(|port| Some((port, taken.get(&(port, false))?)))
             && (has_domain || self.index().with_domain.keys().any(|job| !jobs.contains_key(job)))
         {
-            return Err(PortReason::NeededByProxy { job: (*job).clone(), port }.into());
+            let message = format_args!("job {job} publishes the port {port}, which the domain proxy needs");
+            return Err(Refusal::conflict(
+                message,
+                "give that job a `domain` instead, or publish another port",
+            )
+            .into());
         }
         let mut of_owners = BTreeMap::<&str, usize>::new();
         taken
@@ -184,7 +183,9 @@ impl Ledger {
         let fits = |job: &&JobKey| of_owners.get(&*job.owner).is_none_or(|n| *n <= MAX_PUBLISHED_OF_OWNER);
         match taken.len() + wanting_free_port.len() <= MAX_PUBLISHED_IN_CELL && jobs.keys().all(fits) {
             true => Ok(()),
-            false => Err(PortReason::TooMany.into()),
+            false => Err(Refusal::invalid(format_args!(
+                "a cell can have at most {MAX_PUBLISHED_IN_CELL} published ports, and an owner {MAX_PUBLISHED_OF_OWNER}"
+            )).into()),
         }
     }
 
@@ -205,12 +206,7 @@ impl Ledger {
                 };
                 for port in StoredJob::new(document).published() {
                     if held.contains(&port.port) && is_new(&port) {
-                        return Err(PortReason::Taken {
-                            job: job.clone(),
-                            port: port.to_string(),
-                            other: other.clone(),
-                        }
-                        .into());
+                        return Err(port_taken(job, &port, other).into());
                     }
                 }
             }
@@ -219,31 +215,8 @@ impl Ledger {
     }
 }
 
-/// Why the ledger rejects a published port.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum PortReason {
-    Taken { job: JobKey, port: String, other: JobKey },
-    NeededByProxy { job: JobKey, port: u16 },
-    TooMany,
-}
-
-impl PortReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::Taken { job, port, other } => {
-                let message = format_args!("job {job} cannot publish the port {port}: job {other} has it");
-                let hint = format!("use another port, or stop the other job: covey stop {other}");
-                Refusal::conflict(message, &hint)
-            }
-            Self::NeededByProxy { job, port } => {
-                let message =
-                    format_args!("job {job} publishes the port {port}, which the domain proxy needs");
-                Refusal::conflict(message, "give that job a `domain` instead, or publish another port")
-            }
-            Self::TooMany => Refusal::invalid(format_args!(
-                "a cell can have at most {MAX_PUBLISHED_IN_CELL} published ports, and an owner {MAX_PUBLISHED_OF_OWNER}"
-            )),
-        }
-    }
+fn port_taken(job: &JobKey, port: &Published, other: &JobKey) -> Refusal {
+    let message = format_args!("job {job} cannot publish the port {port}: job {other} has it");
+    let hint = format!("use another port, or stop the other job: covey stop {other}");
+    Refusal::conflict(message, &hint)
 }

@@ -195,7 +195,9 @@ impl JobRecord {
     /// Rejects an operation on tasks if the job has a schedule, because only its runs have tasks.
     pub fn check_has_tasks(&self, key: &JobKey) -> Result<(), Rejection> {
         let Some(_) = self.schedule else { return Ok(()) };
-        Err(ScheduleReason::HasNoTasks { key: key.clone() }.into())
+        let hint = format!("`covey show {key}` lists its runs, `covey job trigger {key}` starts one");
+        Err(Refusal::conflict(format_args!("job {key} has a schedule: only its runs have tasks"), &hint)
+            .into())
     }
 
     pub(super) fn fail(&mut self, at: &Context<'_>, reason: &BatchFailure) {
@@ -225,13 +227,20 @@ impl Ledger {
         let old = self.jobs.get(key).filter(|record| !record.is_ended());
         let has_schedule = StoredJob::new(document).has_schedule();
         if old.is_some_and(|old| old.schedule.is_some() != has_schedule) {
-            return Err(ScheduleReason::AddedOrRemoved { key: key.clone() }.into());
+            let message = format_args!("job {key} cannot get or lose its schedule before it has ended");
+            return Err(Refusal::conflict(message, &format!("`covey stop {key}`, then run it again")).into());
         }
         let fast = self
             .jobs_of(&key.owner)
             .filter(|(other, job)| *other != key && !job.stopped && is_fast(&job.document));
         if is_fast(document) && fast.count() >= MAX_FAST_SCHEDULES {
-            return Err(ScheduleReason::TooManyFast { owner: excerpt(&key.owner) }.into());
+            let message = format_args!(
+                "`{}` has {MAX_FAST_SCHEDULES} schedules with intervals below a minute, which is the maximum",
+                excerpt(&key.owner)
+            );
+            return Err(
+                Refusal::over_quota(message, "use a longer interval, or a service with a loop").into()
+            );
         }
         Ok(has_schedule.then(|| {
             let mut state = old.and_then(|old| old.schedule.clone()).unwrap_or_default();
@@ -297,21 +306,23 @@ impl Ledger {
         let (Some(state), Some(schedule), false) =
             (&parent.schedule, parent.job()?.timing.schedule.clone(), parent.stopped)
         else {
-            return Err(ScheduleReason::NotScheduled {
-                key: key.clone(),
-                is_stopped: parent.stopped,
-                is_ended: parent.is_ended(),
-            }
-            .into());
+            let (state, hint) = match (parent.stopped, parent.is_ended()) {
+                (true, _) => ("is stopped", format!("`covey start {key}` starts it again")),
+                (_, true) => ("has no schedule", "it has ended, and `covey run FILE` runs it again".into()),
+                _ => ("has no schedule", format!("`covey restart {key}` starts its tasks again")),
+            };
+            return Err(Refusal::conflict(format_args!("job {key} {state}"), &hint).into());
         };
         if parent.count() == 0 {
-            return Err(ScheduleReason::CountIsZero { key: key.clone() }.into());
+            let message = format_args!("job {key} has a count of 0");
+            return Err(Refusal::conflict(message, "raise it with `covey scale`").into());
         }
         let open: Vec<_> = self.jobs.range(key.runs()).filter(|(_, run)| !run.is_ended()).collect();
         if let Some((run, _)) =
             open.get(if schedule.overlap == Overlap::Allow { MAX_OPEN_RUNS - 1 } else { 0 })
         {
-            return Err(ScheduleReason::Overlaps { run: (*run).clone() }.into());
+            let message = format_args!("{run} has not ended, and the job's `overlap` allows no further run");
+            return Err(Refusal::conflict(message, &format!("wait for it, or `covey stop {run}`")).into());
         }
         let number = state.runs + 1;
         let mut run = JobRecord::new(at, run_document(&parent.document).into(), parent.images.clone(), None);
@@ -368,57 +379,4 @@ fn run_document(document: &Value) -> Value {
         keys.entry("after_failure").or_insert("fail".into());
     }
     keys.into()
-}
-
-/// Why the ledger rejects a schedule or one of its runs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum ScheduleReason {
-    HasNoTasks { key: JobKey },
-    AddedOrRemoved { key: JobKey },
-    TooManyFast { owner: String },
-    NotScheduled { key: JobKey, is_stopped: bool, is_ended: bool },
-    CountIsZero { key: JobKey },
-    Overlaps { run: JobKey },
-}
-
-impl ScheduleReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::HasNoTasks { key } => {
-                let hint = format!("`covey show {key}` lists its runs, `covey job trigger {key}` starts one");
-                Refusal::conflict(format_args!("job {key} has a schedule: only its runs have tasks"), &hint)
-            }
-            Self::AddedOrRemoved { key } => {
-                let message = format_args!("job {key} cannot get or lose its schedule before it has ended");
-                Refusal::conflict(message, &format!("`covey stop {key}`, then run it again"))
-            }
-            Self::TooManyFast { owner } => {
-                let message = format_args!(
-                    "`{}` has {MAX_FAST_SCHEDULES} schedules with intervals below a minute, which is the maximum",
-                    owner
-                );
-                Refusal::over_quota(message, "use a longer interval, or a service with a loop")
-            }
-            Self::NotScheduled { key, is_stopped, is_ended } => {
-                let (state, hint) = match (is_stopped, is_ended) {
-                    (true, _) => ("is stopped", format!("`covey start {key}` starts it again")),
-                    (_, true) => {
-                        ("has no schedule", "it has ended, and `covey run FILE` runs it again".into())
-                    }
-                    _ => ("has no schedule", format!("`covey restart {key}` starts its tasks again")),
-                };
-                Refusal::conflict(format_args!("job {key} {state}"), &hint)
-            }
-            Self::CountIsZero { key } => {
-                let message = format_args!("job {key} has a count of 0");
-                Refusal::conflict(message, "raise it with `covey scale`")
-            }
-            Self::Overlaps { run } => {
-                let message =
-                    format_args!("{run} has not ended, and the job's `overlap` allows no further run");
-                Refusal::conflict(message, &format!("wait for it, or `covey stop {run}`"))
-            }
-        }
-    }
 }

@@ -112,7 +112,7 @@ impl Ledger {
     fn submit_each(&mut self, at: &Context<'_>, new: &Submissions) -> Result<Answer, Rejection> {
         let names: BTreeSet<&JobKey> = new.jobs.iter().map(|submission| &submission.job).collect();
         if names.len() < new.jobs.len() {
-            return Err(SubmissionReason::SameJobTwice.into());
+            return Err(Refusal::invalid("two of the documents are for the same job").into());
         }
         let mut changed = false;
         for (part, Submission { job, document, images, expect, origin }) in (0..).zip(&new.jobs) {
@@ -129,7 +129,14 @@ impl Ledger {
             match self.submit(at, job, document, images, expect, new.again) {
                 Ok(answer) => changed |= matches!(answer, Answer::Done { changed: true, .. }),
                 Err(cause) if new.alone => return Err(cause),
-                Err(cause) => return Err(SubmissionReason::Job { name: excerpt(&job.name), cause }.into()),
+                Err(cause) => {
+                    let refusal = cause.refusal();
+                    return Err(Refusal {
+                        message: format!("{}: {}", excerpt(&job.name), refusal.message),
+                        ..refusal
+                    }
+                    .into());
+                }
             }
             if !new.alone
                 && let Some(record) = self.jobs.get_mut(job)
@@ -204,16 +211,17 @@ impl Ledger {
                     let key = &keys[from];
                     let other = &keys[to];
                     if to == start {
-                        return Err(
-                            SubmissionReason::WaitsForItself { job: job.clone(), key: key.clone() }.into()
-                        );
+                        let message =
+                            format_args!("job {job} would wait for itself: {key} must start after it");
+                        return Err(Refusal::invalid(message)
+                            .with_hint("remove one of them from `after` or `sidecar_of`")
+                            .into());
                     }
                     if from == start && !self.jobs.contains_key(other) {
-                        return Err(SubmissionReason::UnknownPredecessor {
-                            job: job.clone(),
-                            other: other.clone(),
-                        }
-                        .into());
+                        let message =
+                            format_args!("job {job} must start after {other}, which does not exist");
+                        let hint = "submit both together: covey run FILE FILE";
+                        return Err(Refusal::invalid(message).with_hint(hint).into());
                     }
                     if !std::mem::replace(&mut seen[to], true) {
                         next.push(to);
@@ -290,11 +298,11 @@ fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Re
                 Some((users.get(contract)?.iter().find(|other| is_client(other))?, contract))
             });
         if let Some((other, contract)) = broken.min() {
-            return Err(SubmissionReason::BreaksContract {
-                other: (*other).clone(),
-                contract: excerpt(contract),
-            }
-            .into());
+            let contract = excerpt(contract);
+            let message = format_args!("job {other} needs {contract}, which no job would provide any more");
+            let hint =
+                "provide both for a while: provides = [\"NAME/2\", \"NAME/3\"]; or `covey run FILE --force`";
+            return Err(Refusal::conflict(message, hint).into());
         }
     }
     Ok(())
@@ -324,42 +332,4 @@ fn by_contract<'a>(
 /// Returns an update's initial state, which is `Queued` if it must wait for other jobs.
 pub(crate) fn first_state(document: &Value) -> UpdateState {
     if StoredJob::new(document).has_after() { UpdateState::Queued } else { UpdateState::Moving }
-}
-
-/// Why the ledger rejects jobs that are submitted together or depend on each other.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum SubmissionReason {
-    Job { name: String, cause: Rejection },
-    SameJobTwice,
-    WaitsForItself { job: JobKey, key: JobKey },
-    UnknownPredecessor { job: JobKey, other: JobKey },
-    BreaksContract { other: JobKey, contract: String },
-}
-
-impl SubmissionReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::Job { name, cause } => {
-                let refusal = cause.refusal();
-                Refusal { message: format!("{}: {}", name, refusal.message), ..refusal }
-            }
-            Self::SameJobTwice => Refusal::invalid("two of the documents are for the same job"),
-            Self::WaitsForItself { job, key } => {
-                let message = format_args!("job {job} would wait for itself: {key} must start after it");
-                Refusal::invalid(message).with_hint("remove one of them from `after` or `sidecar_of`")
-            }
-            Self::UnknownPredecessor { job, other } => {
-                let message = format_args!("job {job} must start after {other}, which does not exist");
-                let hint = "submit both together: covey run FILE FILE";
-                Refusal::invalid(message).with_hint(hint)
-            }
-            Self::BreaksContract { other, contract } => {
-                let message =
-                    format_args!("job {other} needs {contract}, which no job would provide any more");
-                let hint = "provide both for a while: provides = [\"NAME/2\", \"NAME/3\"]; or `covey run FILE --force`";
-                Refusal::conflict(message, hint)
-            }
-        }
-    }
 }

@@ -64,7 +64,8 @@ impl JobRecord {
     /// Rejects an operation that needs the job's document if only a summary is left.
     pub(crate) fn check_complete(&self, key: &JobKey) -> Result<(), Rejection> {
         let Some(_) = self.summary else { return Ok(()) };
-        Err(SummaryReason::OnlyResultKept { key: key.clone() }.into())
+        let message = format_args!("job {key} has ended, and only its result is kept");
+        Err(Refusal::conflict(message, "`covey run FILE` starts it again").into())
     }
 
     fn shrink(&mut self) {
@@ -135,24 +136,6 @@ impl Ledger {
             let is_needed = |record: &Arc<JobRecord>| record.stored().has_routes();
             if !awaited.contains_key(&key) && !self.jobs.get(&key).is_some_and(is_needed) {
                 self.jobs.remove(&key);
-            }
-        }
-    }
-}
-
-/// Why the ledger rejects a change of a job that has shrunk to its summary.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum SummaryReason {
-    OnlyResultKept { key: JobKey },
-}
-
-impl SummaryReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::OnlyResultKept { key } => {
-                let message = format_args!("job {key} has ended, and only its result is kept");
-                Refusal::conflict(message, "`covey run FILE` starts it again")
             }
         }
     }

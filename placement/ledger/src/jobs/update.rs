@@ -394,7 +394,9 @@ impl JobRecord {
             && let Some(cause) = &failed.went_back
         {
             let number = failed.version.number;
-            return Err(VersionReason::RolledBack { key: key.clone(), number, cause: cause.clone() }.into());
+            let why = cause.text();
+            let message = format!("this is version {number} of job {key}, which was rolled back: {why}");
+            return Err(Refusal::conflict(message, "`covey run FILE --again` tries it again").into());
         }
         let (from, mut given_up) = match open {
             Some((from, _, earlier)) => (Some(from), earlier),
@@ -425,24 +427,5 @@ impl JobRecord {
         let update = self.update.iter().flat_map(|update| [update.from, update.to]);
         let passed = self.versions.iter().rev().find(|record| record.passed).map(|record| record.version);
         update.chain(passed).chain([self.version]).collect()
-    }
-}
-
-/// Why the ledger rejects a new version of a job.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum VersionReason {
-    RolledBack { key: JobKey, number: u64, cause: UpdateCause },
-}
-
-impl VersionReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::RolledBack { key, number, cause } => {
-                let why = cause.text();
-                let message = format!("this is version {number} of job {key}, which was rolled back: {why}");
-                Refusal::conflict(message, "`covey run FILE --again` tries it again")
-            }
-        }
     }
 }

@@ -18,7 +18,6 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::steps::MirrorReason;
 use super::Volumes;
 use crate::level::{self, LEVEL_2_1};
 

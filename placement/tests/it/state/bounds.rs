@@ -2,7 +2,7 @@
 
 use ledger::{Answer, Command, Entry, Expect, Ledger};
 use model::{
-    error::Refusal,
+    error::{ErrorCode, Refusal},
     ids::{Principal, RequestId},
 };
 use serde_json::{Map, Value, json};
@@ -81,7 +81,7 @@ fn a_ledger_with_long_request_ids_shrinks_when_it_is_read() {
     // A repeated request is recognised on every voter, whether it has read the old or the new form.
     let again: Entry = serde_json::from_value(entry(&long(3))).unwrap();
     let Answer::Refused(refusal) = ledger.apply(2, &again) else { panic!("not refused") };
-    assert_eq!(refusal.to_string(), "there is no job root/first");
+    assert!(refusal.to_string().contains("rejected this request earlier"), "{refusal}");
     let other: Entry = serde_json::from_value(entry(&long(11))).unwrap();
     let Answer::Refused(refusal) = ledger.apply(3, &other) else { panic!("not refused") };
     assert_eq!(refusal.to_string(), "there is no job root/nosuch");
@@ -99,12 +99,32 @@ fn a_ledger_with_long_request_ids_shrinks_when_it_is_read() {
 }
 
 #[test]
-fn a_stored_rejection_has_data_and_is_worded_when_it_is_read() {
+fn a_retry_gets_the_code_of_a_rejection_and_only_the_first_caller_its_message() {
     let mut run = Run::default();
     run.line("found lab");
-    let answer = run.ledger.apply(2, &Entry::new(None, 0, Command::Delete { job: key("ann/web") }));
-    let stored = json!({"refused": {"job": {"not_found": {"key": {"owner": "ann", "name": "web"}}}}});
-    assert_eq!(json!(answer), stored);
-    let Answer::Refused(rejection) = serde_json::from_value(stored).unwrap() else { panic!("not refused") };
-    assert_eq!(rejection.refusal(), Refusal::no_job(&key("ann/web")));
+    let command = json!({"delete": {"job": key("ann/web")}});
+    let entry = json!({"request": {"principal": "ann", "id": "1"}, "at_ms": 1, "command": command});
+    let entry: Entry = serde_json::from_value(entry).unwrap();
+    let Answer::Refused(first) = run.ledger.apply(2, &entry) else { panic!("not refused") };
+    assert_eq!(first.refusal(), Refusal::no_job(&key("ann/web")));
+    let Answer::Refused(retry) = run.ledger.apply(3, &entry) else { panic!("not refused") };
+    assert_eq!(retry.refusal().code, ErrorCode::NotFound);
+    assert!(!json!(run.ledger.requests).to_string().contains("web"));
+}
+
+#[test]
+fn the_rejections_that_2_0_has_stored_keep_their_codes() {
+    for (stored, code) in [
+        (json!({"job": {"not_found": {"key": key("ann/web")}}}), ErrorCode::NotFound),
+        (json!({"job": {"exists": {"key": key("ann/web"), "version": 1}}}), ErrorCode::Conflict),
+        (json!({"submission": {"job": {"name": "web", "cause": {"port": "too_many"}}}}), ErrorCode::Invalid),
+        (json!({"settings": {"logs": "no_secret"}}), ErrorCode::Invalid),
+        (json!({"receiver": "too_many"}), ErrorCode::OverQuota),
+        (json!({"access": "login_ended"}), ErrorCode::Denied),
+        (json!({"level": {"too_low": {"needed": 2, "present": 1}}}), ErrorCode::Unsupported),
+    ] {
+        let rejection = ledger::Rejection::from(stored);
+        assert_eq!(rejection.refusal().code, code);
+        assert_eq!(ledger::Rejection::from(json!(rejection)), rejection);
+    }
 }

@@ -138,7 +138,7 @@ fn both_sides_of_a_new_authority_are_told_to_trust_it() {
 fn lost_changes_are_reported_for_the_node_that_has_the_file() {
     let mut facts = well();
     facts.node(2).lost_changes = Some("user:ann was removed".into());
-    assert_eq!(facts.kinds(), [of("lost_changes", &["n2"])]);
+    assert_eq!(facts.kinds(), [of(ProblemKind::LostChanges, &["n2"])]);
 }
 
 #[test]

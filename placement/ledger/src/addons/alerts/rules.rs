@@ -140,16 +140,19 @@ impl Ledger {
         match self.jobs.get(&job) {
             None => {
                 let names: Vec<&str> = self.jobs_of(owner).map(|(key, _)| key.name.as_str()).collect();
-                let near = nearest(name, &names).map(String::from);
-                Err(RuleReason::NoJob { rule: rule.name.clone(), job, near }.into())
+                let hint = nearest(name, &names).map(|near| format!("did you mean `{near}`?"));
+                let hint = hint.as_deref().unwrap_or("run the job first, or put the rule into its file");
+                Err(Refusal::not_found(about_job(&rule.name, &job, "does not exist"), hint).into())
             }
             Some(record)
                 if rule.is_about_metric() && !record.is_ended() && !has_metrics(&record.document) =>
             {
-                Err(RuleReason::NoMetrics { rule: rule.name.clone(), job }.into())
+                let hint = "add this below its [task]: metrics = { http = \"/metrics\", port = \"http\" }";
+                Err(Refusal::invalid(about_job(&rule.name, &job, "has no metrics")).with_hint(hint).into())
             }
             Some(record) if rule.is_about_proxy() && !record.is_ended() && !record.stored().has_domain() => {
-                Err(RuleReason::NoDomain { rule: rule.name.clone(), job }.into())
+                let hint = "`errors` and `latency` count only requests through the proxy";
+                Err(Refusal::invalid(about_job(&rule.name, &job, "has no domain")).with_hint(hint).into())
             }
             Some(_) => Ok(()),
         }
@@ -165,7 +168,11 @@ impl Ledger {
             return Ok(());
         }
         if !is_label(owner) {
-            return Err(RuleReason::BadOwner { owner: excerpt(owner) }.into());
+            return Err(Refusal::invalid(format_args!(
+                "`{}` cannot own a rule",
+                excerpt(owner).escape_debug()
+            ))
+            .into());
         }
         let before: usize = to.rules.values().map(BTreeMap::len).sum();
         let own = to.rules.entry(owner.into()).or_default();
@@ -178,11 +185,18 @@ impl Ledger {
             own.values().flatten().filter(|rule| rule.is_about_metric() && rule.job == *job).count()
         };
         let reason = if own.len() > MAX_OWNER_RULES {
-            RuleReason::TooManyOfOwner { owner: excerpt(owner) }
+            let owner = excerpt(owner);
+            Refusal::over_quota(format!("`{owner}` may have at most {MAX_OWNER_RULES} rules"), REMOVE_HINT)
         } else if owner != ROOT && others + own.len() > MAX_RULES.max(before) {
-            RuleReason::TooManyInCell
+            Refusal::over_quota(
+                format!("a cell can have at most {MAX_RULES} rules beside those in jobs"),
+                REMOVE_HINT,
+            )
         } else if rules.iter().any(|rule| about(&rule.job) > MAX_JOB_RULES) {
-            RuleReason::TooManyAboutJob
+            Refusal::over_quota(
+                format!("at most {MAX_JOB_RULES} rules may be set about the metrics of one job"),
+                REMOVE_HINT,
+            )
         } else {
             return Ok(());
         };
@@ -195,7 +209,10 @@ pub(super) fn remove(from: &mut AlertSettings, owner: &str, name: &str) -> Resul
     if is_default(owner, name) {
         own.insert(name.into(), None);
     } else if own.remove(name).is_none() {
-        return Err(RuleReason::NotFound { owner: excerpt(owner), name: excerpt(name) }.into());
+        let owner = excerpt(owner);
+        let name = excerpt(name);
+        let hint = "`covey cell alert ls` lists the rules; to remove a job's own rule, edit the job file";
+        return Err(Refusal::not_found(format_args!("`{owner}` has set no rule `{name}`"), hint).into());
     }
     from.rules.retain(|_, own| !own.is_empty());
     Ok(())
@@ -205,58 +222,4 @@ const REMOVE_HINT: &str = "`covey cell alert rm NAME` deletes one";
 
 fn about_job(rule: &str, job: &JobKey, why: &str) -> String {
     format!("the rule `{}` is about the job {job}, which {why}", rule)
-}
-
-/// Why the ledger rejects a change of the rules of alerts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum RuleReason {
-    NoJob { rule: String, job: JobKey, near: Option<String> },
-    NoMetrics { rule: String, job: JobKey },
-    NoDomain { rule: String, job: JobKey },
-    BadOwner { owner: String },
-    TooManyOfOwner { owner: String },
-    TooManyInCell,
-    TooManyAboutJob,
-    NotFound { owner: String, name: String },
-}
-
-impl RuleReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::NoJob { rule, job, near } => {
-                let hint = near.as_ref().map(|near| format!("did you mean `{near}`?"));
-                let hint = hint.as_deref().unwrap_or("run the job first, or put the rule into its file");
-                Refusal::not_found(about_job(rule, job, "does not exist"), hint)
-            }
-            Self::NoMetrics { rule, job } => {
-                let hint = "add this below its [task]: metrics = { http = \"/metrics\", port = \"http\" }";
-                Refusal::invalid(about_job(rule, job, "has no metrics")).with_hint(hint)
-            }
-            Self::NoDomain { rule, job } => {
-                let hint = "`errors` and `latency` count only requests through the proxy";
-                Refusal::invalid(about_job(rule, job, "has no domain")).with_hint(hint)
-            }
-            Self::BadOwner { owner } => {
-                Refusal::invalid(format_args!("`{}` cannot own a rule", owner.escape_debug()))
-            }
-            Self::TooManyOfOwner { owner } => Refusal::over_quota(
-                format!("`{owner}` may have at most {MAX_OWNER_RULES} rules"),
-                REMOVE_HINT,
-            ),
-            Self::TooManyInCell => Refusal::over_quota(
-                format!("a cell can have at most {MAX_RULES} rules beside those in jobs"),
-                REMOVE_HINT,
-            ),
-            Self::TooManyAboutJob => Refusal::over_quota(
-                format!("at most {MAX_JOB_RULES} rules may be set about the metrics of one job"),
-                REMOVE_HINT,
-            ),
-            Self::NotFound { owner, name } => {
-                let hint =
-                    "`covey cell alert ls` lists the rules; to remove a job's own rule, edit the job file";
-                Refusal::not_found(format_args!("`{owner}` has set no rule `{name}`"), hint)
-            }
-        }
-    }
 }

@@ -42,7 +42,8 @@ impl Ledger {
         // Work on a copy, so that a refusal changes nothing.
         let mut record = JobRecord::clone(self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?);
         if record.is_ended() {
-            return Err(UpdateReason::JobEnded { key: key.clone() }.into());
+            let hint = "`covey run FILE` starts it again";
+            return Err(Refusal::conflict(format_args!("job {key} has ended"), hint).into());
         }
         let by = at.by.map_or("covey", |by| by.0.as_str());
         let changed = match (verb, record.open_update().map(|update| update.state)) {
@@ -60,7 +61,8 @@ impl Ledger {
                 true
             }
             (_, None) => {
-                return Err(UpdateReason::NotUpdating { key: key.clone() }.into());
+                let hint = format!("`covey job history {key}` lists its versions and updates");
+                return Err(Refusal::conflict(format_args!("job {key} is not being updated"), &hint).into());
             }
             (verb, Some(state)) => record.steer(at, key, verb, state)?,
         };
@@ -83,7 +85,10 @@ impl JobRecord {
     /// a ready task.
     pub(crate) fn version_that_ran(&self, key: &JobKey, to: Option<u64>) -> Result<Version, Rejection> {
         if self.stored().is_alloc_set() {
-            return Err(UpdateReason::AllocSet { key: key.clone() }.into());
+            let message = format_args!("{key} is an alloc set, which has no rollback");
+            return Err(
+                Refusal::conflict(message, "run its earlier file, or change it with `covey set`").into()
+            );
         }
         let mut newest_first = self.versions.iter().rev();
         // The version with the next lower number may have been rolled back before this update.
@@ -97,9 +102,14 @@ impl JobRecord {
         let is_there = |version| version == self.version && self.open_update().is_none();
         let reason = match (found, to) {
             (Some(record), _) if record.passed || is_there(record.version) => return Ok(record.version),
-            (Some(record), _) => UpdateReason::NeverReady { key: key.clone(), number: record.version.number },
-            (None, Some(number)) => UpdateReason::NoVersion { key: key.clone(), number },
-            (None, None) => UpdateReason::NoEarlierVersion { key: key.clone() },
+            (Some(record), _) => no_rollback(
+                key,
+                &format!("no task of version {} of job {key} was ever ready", record.version.number),
+            ),
+            (None, Some(number)) => no_rollback(key, &format!("job {key} has no version {number}")),
+            (None, None) => {
+                no_rollback(key, &format!("job {key} has no earlier version that ever had a ready task"))
+            }
         };
         Err(reason.into())
     }
@@ -145,7 +155,10 @@ impl JobRecord {
             (UpdateVerb::Resume, UpdateState::Paused | UpdateState::Halted) => {}
             (UpdateVerb::Promote, _) if update.stage < stages => update.stage += 1,
             (UpdateVerb::Promote, _) => {
-                return Err(UpdateReason::NoStageLeft { key: key.clone() }.into());
+                let message = format_args!("the update of job {key} has no stage left to pass");
+                return Err(
+                    Refusal::conflict(message, "the remaining tasks are updated automatically").into()
+                );
             }
             _ => return Ok(false),
         }
@@ -168,49 +181,4 @@ impl JobRecord {
 fn no_rollback(key: &JobKey, message: &str) -> Refusal {
     let hint = format!("`covey job history {key}` lists the versions that it can roll back to");
     Refusal::conflict(message, &hint)
-}
-
-/// Why the ledger rejects an update, a rollback or a command that controls one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum UpdateReason {
-    JobEnded { key: JobKey },
-    NotUpdating { key: JobKey },
-    AllocSet { key: JobKey },
-    NeverReady { key: JobKey, number: u64 },
-    NoVersion { key: JobKey, number: u64 },
-    NoEarlierVersion { key: JobKey },
-    NoStageLeft { key: JobKey },
-}
-
-impl UpdateReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        match self {
-            Self::JobEnded { key } => {
-                let hint = "`covey run FILE` starts it again";
-                Refusal::conflict(format_args!("job {key} has ended"), hint)
-            }
-            Self::NotUpdating { key } => {
-                let hint = format!("`covey job history {key}` lists its versions and updates");
-                Refusal::conflict(format_args!("job {key} is not being updated"), &hint)
-            }
-            Self::AllocSet { key } => {
-                let message = format_args!("{key} is an alloc set, which has no rollback");
-                Refusal::conflict(message, "run its earlier file, or change it with `covey set`")
-            }
-            Self::NeverReady { key, number } => {
-                no_rollback(key, &format!("no task of version {} of job {key} was ever ready", number))
-            }
-            Self::NoVersion { key, number } => {
-                no_rollback(key, &format!("job {key} has no version {number}"))
-            }
-            Self::NoEarlierVersion { key } => {
-                no_rollback(key, &format!("job {key} has no earlier version that ever had a ready task"))
-            }
-            Self::NoStageLeft { key } => {
-                let message = format_args!("the update of job {key} has no stage left to pass");
-                Refusal::conflict(message, "the remaining tasks are updated automatically")
-            }
-        }
-    }
 }

@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use model::{
     error::Refusal,
-    ids::{Generation, JobKey, NodeId},
-    job::quantity::format_bytes,
+    ids::{Generation, NodeId},
     mirror::{Epoch, MirrorId, Position},
     volume::VolumeKey,
 };
-use serde::{Deserialize, Serialize};
 
 use super::{MAX_MIRRORS, MAX_TENANT_MIRRORS, Mirror, MirrorChange, MirrorStep, Pair, PairChange, Verified};
 use crate::{
@@ -21,6 +19,8 @@ use crate::{
 /// No mirror is created while this many copies wait to be deleted.
 const MAX_DISCARDS: usize = 10 * MAX_MIRRORS;
 
+const LIST_HINT: &str = "`covey volume ls` shows where the copies are";
+
 impl Ledger {
     pub(crate) fn step_mirror(&mut self, at: &Context<'_>, step: &MirrorStep) -> Result<Answer, Rejection> {
         let is_awaited = step.change.is_by_user() || matches!(step.change, MirrorChange::Create { .. });
@@ -31,7 +31,7 @@ impl Ledger {
         }
     }
 
-    fn try_mirror_step(&mut self, at: &Context<'_>, step: &MirrorStep) -> Result<Answer, MirrorReason> {
+    fn try_mirror_step(&mut self, at: &Context<'_>, step: &MirrorStep) -> Result<Answer, Refusal> {
         let key = &step.key;
         // The key must match too, because it decides the rights of a user.
         let present = self.volumes.mirror(step.id).filter(|(holder, _)| *holder == key);
@@ -55,11 +55,13 @@ impl Ledger {
                 let mirror = Mirror { has_diverged: true, ..Mirror::new(step.id, pair, bytes, at.ms) };
                 return Ok(self.record_diverged_copy(at, key, mirror));
             }
-            (_, None) => return Err(MirrorReason::NotMirrored { key: key.clone() }),
+            (_, None) => {
+                return Err(Refusal::not_found(format_args!("{key} has no mirrored volumes"), LIST_HINT));
+            }
             (MirrorChange::Remove { revision }, Some(mirror)) => {
                 // Otherwise another copy may be newer than the files that were copied out.
                 if revision != mirror.pair.revision || mirror.pair.in_doubt {
-                    return Err(MirrorReason::Changed { key: key.clone() });
+                    return Err(copies_changed(key));
                 }
                 self.discard_copies(mirror.id, mirror.holders());
                 None
@@ -67,7 +69,7 @@ impl Ledger {
             (MirrorChange::Pair { revision, change }, Some(mut mirror)) => {
                 self.check_pair_change(key, &mirror, change)?;
                 let pair = mirror.pair.changed(revision, change);
-                let pair = pair.ok_or_else(|| MirrorReason::Changed { key: key.clone() })?;
+                let pair = pair.ok_or_else(|| copies_changed(key))?;
                 match change {
                     PairChange::Begin(from) if from < mirror.acknowledged => return Ok(UNCHANGED),
                     PairChange::Begin(from) => mirror.history.begin(pair.epoch, from),
@@ -102,7 +104,7 @@ impl Ledger {
         if self.ceilings_of(owner).is_some() { MAX_TENANT_MIRRORS } else { MAX_MIRRORS }
     }
 
-    fn check_new_mirror(&self, step: &MirrorStep, node: NodeId, as_of: u64) -> Result<(), MirrorReason> {
+    fn check_new_mirror(&self, step: &MirrorStep, node: NodeId, as_of: u64) -> Result<(), Refusal> {
         let MirrorStep { key, id, .. } = step;
         self.check_may_hold_copies(node)?;
         // A late repetition of the request must not bring back a mirror that has ended.
@@ -110,34 +112,36 @@ impl Ledger {
         let has_plain_volumes =
             record.is_some_and(|record| record.copy.node == node && record.mirror.is_none());
         if !has_plain_volumes || self.volumes.discards().any(|(_, discarded)| discarded == *id) {
-            return Err(MirrorReason::Changed { key: key.clone() });
+            return Err(copies_changed(key));
         }
         if self.volumes.mirrored.len() >= MAX_MIRRORS || self.volumes.discards.len() >= MAX_DISCARDS {
-            return Err(MirrorReason::CellIsFull);
+            return Err(Refusal::conflict(
+                format_args!("the cell has too many mirrored volumes (the limit is {MAX_MIRRORS} tasks)"),
+                "delete unused volumes with `covey volume rm`, and remove nodes that will not return",
+            ));
         }
         let owner = &key.job.owner;
         let most = self.max_mirrors(owner);
         if self.volumes.mirrored.values().filter(|other| other.job.owner == *owner).count() >= most {
-            return Err(MirrorReason::TooMany { owner: owner.clone(), most });
+            return Err(too_many_mirrors(owner, most));
         }
         Ok(())
     }
 
     /// A kernel mounts what the other node wrote, so workers hold no copies (PROTOCOL mirror-placement).
-    fn check_may_hold_copies(&self, node: NodeId) -> Result<(), MirrorReason> {
+    fn check_may_hold_copies(&self, node: NodeId) -> Result<(), Refusal> {
         if self.roster.contains_key(&node) && !self.is_worker(node) {
             return Ok(());
         }
-        Err(MirrorReason::NotFullNode { node: self.member_name(node) })
+        let node = self.member_name(node);
+        Err(Refusal::conflict(
+            format_args!("{node} cannot hold mirrored volumes: it is a worker, or has left the cell"),
+            "choose a full node",
+        ))
     }
 
     /// Checks the node that gains a role. The pair itself checks the rules of the protocol.
-    fn check_pair_change(
-        &self,
-        key: &VolumeKey,
-        mirror: &Mirror,
-        change: PairChange,
-    ) -> Result<(), MirrorReason> {
+    fn check_pair_change(&self, key: &VolumeKey, mirror: &Mirror, change: PairChange) -> Result<(), Refusal> {
         let node = match change {
             PairChange::SetSecondary(node) | PairChange::ForcePrimary(node) => Some(node),
             PairChange::Promote | PairChange::MarkInSync => mirror.pair.secondary,
@@ -151,7 +155,11 @@ impl Ledger {
         let may_have_copy = mirror.pair.in_doubt || mirror.holders().any(|holder| holder == node);
         let needs_copy = !matches!(change, PairChange::SetSecondary(_));
         if self.volumes.is_discarded(node, mirror.id) || (needs_copy && !may_have_copy) {
-            return Err(MirrorReason::NoCopy { key: key.clone(), node: self.member_name(node) });
+            let node = self.member_name(node);
+            return Err(Refusal::conflict(
+                format_args!("{node} has no copy of the volumes of {key}"),
+                LIST_HINT,
+            ));
         }
         Ok(())
     }
@@ -229,67 +237,32 @@ impl Ledger {
     pub(crate) fn check_holds_no_mirror(&self, node: NodeId) -> Result<(), Rejection> {
         match self.volumes.mirrors().find(|(_, mirror)| mirror.holders().any(|holder| holder == node)) {
             Some((key, _)) => {
-                Err(MirrorReason::HoldsCopy { key: key.clone(), node: self.member_name(node) }.into())
+                let node = self.member_name(node);
+                Err(Refusal::conflict(
+                    format_args!(
+                        "{node} cannot become a worker: it has a copy of the mirrored volumes of {key}"
+                    ),
+                    &format!(
+                        "drain {node}, and wait until `covey volume ls` shows both copies on other nodes"
+                    ),
+                )
+                .into())
             }
             None => Ok(()),
         }
     }
 }
 
-/// Why the ledger rejects a change that concerns a mirror.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum MirrorReason {
-    NotMirrored { key: VolumeKey },
-    Changed { key: VolumeKey },
-    NotFullNode { node: String },
-    NoCopy { key: VolumeKey, node: String },
-    HoldsCopy { key: VolumeKey, node: String },
-    TooMany { owner: String, most: usize },
-    CellIsFull,
-    Smaller { key: VolumeKey, bytes: u64 },
-    SharerStays { job: JobKey, holder: String },
+fn copies_changed(key: &VolumeKey) -> Refusal {
+    Refusal::conflict(
+        format_args!("the copies of the volumes of {key} have changed in the meantime"),
+        "check `covey volume ls`, and try again",
+    )
 }
 
-impl MirrorReason {
-    pub(crate) fn refusal(&self) -> Refusal {
-        const LIST: &str = "`covey volume ls` shows where the copies are";
-        match self {
-            Self::NotMirrored { key } => {
-                Refusal::not_found(format_args!("{key} has no mirrored volumes"), LIST)
-            }
-            Self::Changed { key } => Refusal::conflict(
-                format_args!("the copies of the volumes of {key} have changed in the meantime"),
-                "check `covey volume ls`, and try again",
-            ),
-            Self::NotFullNode { node } => Refusal::conflict(
-                format_args!("{node} cannot hold mirrored volumes: it is a worker, or has left the cell"),
-                "choose a full node",
-            ),
-            Self::NoCopy { key, node } => {
-                Refusal::conflict(format_args!("{node} has no copy of the volumes of {key}"), LIST)
-            }
-            Self::HoldsCopy { key, node } => Refusal::conflict(
-                format_args!("{node} cannot become a worker: it has a copy of the mirrored volumes of {key}"),
-                &format!("drain {node}, and wait until `covey volume ls` shows both copies on other nodes"),
-            ),
-            Self::TooMany { owner, most } => Refusal::conflict(
-                format_args!("`{owner}` may have at most {most} tasks with mirrored volumes"),
-                "use `copies = 2` for fewer tasks, or delete unused volumes with `covey volume rm`",
-            ),
-            Self::Smaller { key, bytes } => {
-                let size = format_bytes(*bytes);
-                Refusal::invalid(format_args!("the mirrored volumes of {key} cannot shrink below {size}"))
-                    .with_hint("raise their `size`, or delete their data with `covey volume rm`")
-            }
-            Self::SharerStays { job, holder } => Refusal::conflict(
-                format_args!("{job} has `stay`, but must fail over with the mirrored volumes of {holder}"),
-                "remove `stay`, or keep that data in a named volume",
-            ),
-            Self::CellIsFull => Refusal::conflict(
-                format_args!("the cell has too many mirrored volumes (the limit is {MAX_MIRRORS} tasks)"),
-                "delete unused volumes with `covey volume rm`, and remove nodes that will not return",
-            ),
-        }
-    }
+pub(super) fn too_many_mirrors(owner: &str, most: usize) -> Refusal {
+    Refusal::conflict(
+        format_args!("`{owner}` may have at most {most} tasks with mirrored volumes"),
+        "use `copies = 2` for fewer tasks, or delete unused volumes with `covey volume rm`",
+    )
 }

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
+    error::Refusal,
     ids::JobKey,
-    job::{Job, Template, document::StoredJob},
+    job::{Job, Template, document::StoredJob, quantity::format_bytes},
 };
 use serde_json::Value;
 
-use super::MirrorReason;
+use super::steps::too_many_mirrors;
 use crate::{JobRecord, Ledger, Rejection};
 
 fn has_copies(document: &Value) -> bool {
@@ -50,7 +51,7 @@ impl Ledger {
         let own =
             (0..job.max_count()).filter(|index| job.template(*index).container.mirror_bytes().is_some());
         if others.count() + own.take(most + 1).count() > most {
-            return Err(MirrorReason::TooMany { owner: key.owner.clone(), most }.into());
+            return Err(too_many_mirrors(&key.owner, most).into());
         }
         Ok(())
     }
@@ -68,7 +69,12 @@ impl Ledger {
                 None => record.copy.names.iter().all(|name| container.kept_volumes().any(|own| own == name)),
             };
             if needs_check && container.mirror_bytes().is_some_and(|bytes| bytes < mirror.bytes) {
-                return Err(MirrorReason::Smaller { key: held.clone(), bytes: mirror.bytes }.into());
+                let size = format_bytes(mirror.bytes);
+                return Err(Refusal::invalid(format_args!(
+                    "the mirrored volumes of {held} cannot shrink below {size}"
+                ))
+                .with_hint("raise their `size`, or delete their data with `covey volume rm`")
+                .into());
             }
         }
         Ok(())
@@ -85,7 +91,13 @@ impl Ledger {
         let mirrored: BTreeSet<&str> = mirrored.map(|(key, _)| key.name.as_str()).collect();
         for (job, document) in documents {
             if let Some(holder) = pinned_holder(document).filter(|holder| mirrored.contains(holder)) {
-                return Err(MirrorReason::SharerStays { job: job.clone(), holder: holder.into() }.into());
+                return Err(Refusal::conflict(
+                    format_args!(
+                        "{job} has `stay`, but must fail over with the mirrored volumes of {holder}"
+                    ),
+                    "remove `stay`, or keep that data in a named volume",
+                )
+                .into());
             }
         }
         Ok(())
