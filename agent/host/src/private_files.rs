@@ -2,8 +2,8 @@
 //! passwords of jobs.
 
 use std::{
-    fs::{DirBuilder, File, OpenOptions},
-    io,
+    fs::{self, DirBuilder, File, OpenOptions},
+    io::{self, Write as _},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::Path,
 };
@@ -25,6 +25,27 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
 /// Opens a file for reading and writing, or creates an empty one.
 pub fn open_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)
+}
+
+/// Whether [`replace`] waits until the content is on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Flush {
+    /// A power failure leaves the old content or the new one.
+    Yes,
+    /// A power failure may leave an empty file.
+    No,
+}
+
+/// Replaces a file atomically, by way of a temporary file with the added extension `tmp`.
+pub fn replace(path: &Path, content: &[u8], flush: Flush) -> io::Result<()> {
+    let temporary = path.with_added_extension("tmp");
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(&temporary)?;
+    file.write_all(content)?;
+    if flush == Flush::Yes {
+        file.sync_all()?;
+    }
+    fs::rename(temporary, path)
 }
 
 /// Opens a database with a small reserve of disk space, or creates an empty one.

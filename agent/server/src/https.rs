@@ -3,7 +3,6 @@
 use std::{
     error::Error,
     fs,
-    io::Write,
     net::{IpAddr, SocketAddr},
     path::Path,
     sync::Arc,
@@ -13,7 +12,7 @@ use agent_member::{
     dir::{self, DataDir},
     settings::Http,
 };
-use host::private_files;
+use host::private_files::{self, Flush};
 use model::error::{ErrorCode, Refusal};
 use tokio::net::TcpListener;
 use web::{Keys, Tls};
@@ -112,12 +111,7 @@ fn self_sign(names: &[&str], certificate: &Path, key: &Path) -> Result<(), Cause
     let made = rcgen::generate_simple_self_signed(names.iter().map(ToString::to_string).collect::<Vec<_>>())?;
     // Write the certificate last, so that its presence implies that both files are complete.
     for (path, pem) in [(key, made.signing_key.serialize_pem()), (certificate, made.cert.pem())] {
-        let temp = path.with_extension("tmp");
-        let mut file = private_files::open_file(&temp)?;
-        file.set_len(0)?;
-        file.write_all(pem.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(temp, path)?;
+        private_files::replace(path, pem.as_bytes(), Flush::Yes)?;
     }
     Ok(())
 }

@@ -2,13 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
-    io::{self, Write as _},
+    io,
     path::Path,
 };
 
 use agent_member::dir::read_json;
-use host::private_files;
+use host::private_files::{self, Flush};
 use serde::{Deserialize, Serialize};
 
 use super::otlp::Task;
@@ -93,11 +92,6 @@ impl Cursors {
     }
 
     pub(super) fn save(&self, path: &Path) -> io::Result<()> {
-        let temporary = path.with_extension("tmp");
-        let mut file = private_files::open_file(&temporary)?;
-        file.set_len(0)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_data()?;
-        fs::rename(temporary, path)
+        private_files::replace(path, &serde_json::to_vec(self)?, Flush::Yes)
     }
 }

@@ -2,7 +2,7 @@
 //! knows them.
 
 use std::{
-    io::{self, Write as _},
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -13,7 +13,7 @@ use agent_core::network::{
     services::{LocalServices, Peers, ServiceList, StoredServices},
 };
 use agent_member::handles::node_handle::NodeHandle;
-use host::private_files;
+use host::private_files::{self, Flush};
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use wire::service::Service;
 
@@ -94,11 +94,7 @@ pub(super) async fn save_peers(dir: PathBuf, mut peers: watch::Receiver<Arc<Peer
 }
 
 pub(super) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("json.new");
-    let mut file = private_files::open_file(&new)?;
-    file.set_len(0)?;
-    file.write_all(content)?;
-    std::fs::rename(new, path)
+    private_files::replace(path, content, Flush::No)
 }
 
 #[cfg(test)]

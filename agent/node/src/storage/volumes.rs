@@ -266,11 +266,7 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
 
 /// Writes a file atomically.
 fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let temporary = path.with_added_extension("tmp");
-    let file = fs::File::create(&temporary)?;
-    serde_json::to_writer(&file, value)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)
+    private_files::replace(path, &serde_json::to_vec(value)?, private_files::Flush::Yes)
 }
 
 /// Encodes a name as one path component. Names of jobs need no encoding, but owners can be any text.

@@ -2,11 +2,11 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Write as _},
+    io,
     path::Path,
 };
 
-use host::private_files;
+use host::private_files::{self, Flush};
 use model::{
     mirror::{Epoch, MirrorId},
     volume::VolumeKey,
@@ -54,12 +54,7 @@ impl Note {
     /// Writes the note atomically and durably, and creates the copy's directory if necessary.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
         private_files::create_directory(dir)?;
-        let path = dir.join(NOTE_FILE);
-        let temporary = path.with_added_extension("tmp");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-        fs::rename(temporary, path)?;
+        private_files::replace(&dir.join(NOTE_FILE), &serde_json::to_vec(self)?, Flush::Yes)?;
         dir.ancestors().take(3).try_for_each(|dir| File::open(dir)?.sync_all())
     }
 }
