@@ -22,6 +22,7 @@ use strum::VariantArray as _;
 
 use super::{
     elements::{Change, Data, Elements, Key, Set},
+    expressions::Rule,
     rules::{BaseChain, Chain, Layout},
 };
 use crate::{
@@ -48,7 +49,9 @@ const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::IPv4;
 const AGENTS: &str = "covey-";
 const GET_RULES: u16 = 10 << 8 | 7;
 
-type Batch = Vec<(u16, NfTablesMessage)>;
+/// A message with its netlink flags.
+type Step = (u16, NfTablesMessage);
+type Batch = Vec<Step>;
 
 impl Table {
     /// Connects to nftables, and reads the elements that an earlier agent of this node has left.
@@ -150,8 +153,7 @@ impl Table {
                 self.add_sets_and_chains(&mut batch);
             }
             if self.layout.as_ref() != Some(&layout) {
-                let all = vec![RuleAttribute::Table(self.name.clone())];
-                batch.push((NLM_F_ACK, NfTablesMessage::DeleteRule(RuleMessage { attributes: all })));
+                batch.push(delete_rules(&self.name, None));
                 self.add_rules(&mut batch, &layout);
             }
             self.add_change(&mut batch, change);
@@ -169,12 +171,7 @@ impl Table {
 
     /// Write the whole table. A packet that passes during the commit can miss both the old base chains and the new ones.
     fn replace(&mut self, layout: Layout, elements: Elements) -> Result<(), Error> {
-        let named = || TableMessage { attributes: vec![TableAttribute::Name(self.name.clone())] };
-        let mut batch = vec![
-            (NLM_F_CREATE, NfTablesMessage::NewTable(named())),
-            (NLM_F_ACK, NfTablesMessage::DeleteTable(named())),
-            (NLM_F_CREATE, NfTablesMessage::NewTable(named())),
-        ];
+        let mut batch = vec![create_table(&self.name), delete_table(&self.name), create_table(&self.name)];
         self.add_sets_and_chains(&mut batch);
         self.add_rules(&mut batch, &layout);
         self.add_change(&mut batch, &Change { removed: Vec::new(), added: elements.all().collect() });
@@ -198,8 +195,7 @@ impl Table {
     pub(crate) fn remove(&mut self) -> Result<(), Error> {
         self.remove_admission().map_err(Error::step("remove the limits of the proxy's connections"))?;
         self.remove_shares().map_err(Error::step("remove the limits of tenants' traffic"))?;
-        let gone = TableMessage { attributes: vec![TableAttribute::Name(self.name.clone())] };
-        tolerate(libc::ENOENT, self.commit(vec![(NLM_F_ACK, NfTablesMessage::DeleteTable(gone))]))
+        tolerate(libc::ENOENT, self.commit(vec![delete_table(&self.name)]))
             .map_err(Error::step(format!("remove the table {} of packet rules", self.name)))?;
         (self.handle, self.layout, self.elements) = Default::default();
         Ok(())
@@ -235,14 +231,9 @@ impl Table {
     }
 
     fn add_rules(&self, batch: &mut Batch, layout: &Layout) {
-        batch.extend(layout.rules().into_iter().map(|(chain, expressions)| {
-            let attributes = vec![
-                RuleAttribute::Table(self.name.clone()),
-                RuleAttribute::Chain(chain.name()),
-                RuleAttribute::Expressions(expressions.into_iter().map(ListAttribute::from).collect()),
-            ];
-            (NLM_F_CREATE | NLM_F_APPEND, NfTablesMessage::NewRule(RuleMessage { attributes }))
-        }));
+        for (chain, rule) in layout.rules() {
+            batch.push(append_rule(&self.name, &chain.name(), rule));
+        }
     }
 
     fn add_change(&self, batch: &mut Batch, change: &Change) {
@@ -267,6 +258,20 @@ impl Table {
         }
     }
 
+    /// Lists the rules of a table, and passes the attributes of each rule to `read`.
+    fn read_rules(
+        &mut self,
+        family: NetfilterProtoFamily,
+        table: &str,
+        mut read: impl FnMut(&[u8]),
+    ) -> io::Result<()> {
+        let mut content = vec![u8::from(family), 0, 0, 0];
+        add_attribute(&mut content, 1, &[table.as_bytes(), &[0]].concat());
+        self.socket.ask(Raw { kind: GET_RULES, content }, NLM_F_DUMP, |answer| {
+            read(answer.content.get(4..).unwrap_or_default());
+        })
+    }
+
     fn commit(&mut self, batch: Batch) -> io::Result<()> {
         self.commit_in(FAMILY, batch)
     }
@@ -286,6 +291,32 @@ impl Table {
 
 fn message(family: NetfilterProtoFamily, content: NfTablesMessage) -> NetfilterMessage {
     NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), content)
+}
+
+fn create_table(table: &str) -> Step {
+    let attributes = vec![TableAttribute::Name(table.into())];
+    (NLM_F_CREATE, NfTablesMessage::NewTable(TableMessage { attributes }))
+}
+
+fn delete_table(table: &str) -> Step {
+    let attributes = vec![TableAttribute::Name(table.into())];
+    (NLM_F_ACK, NfTablesMessage::DeleteTable(TableMessage { attributes }))
+}
+
+/// Deletes the rules of one chain, or of the whole table.
+fn delete_rules(table: &str, chain: Option<&str>) -> Step {
+    let mut attributes = vec![RuleAttribute::Table(table.into())];
+    attributes.extend(chain.map(|name| RuleAttribute::Chain(name.into())));
+    (NLM_F_ACK, NfTablesMessage::DeleteRule(RuleMessage { attributes }))
+}
+
+fn append_rule(table: &str, chain: &str, rule: Rule) -> Step {
+    let attributes = vec![
+        RuleAttribute::Table(table.into()),
+        RuleAttribute::Chain(chain.into()),
+        RuleAttribute::Expressions(rule.into_iter().map(ListAttribute::from).collect()),
+    ];
+    (NLM_F_CREATE | NLM_F_APPEND, NfTablesMessage::NewRule(RuleMessage { attributes }))
 }
 
 fn new_set(table: &str, id: u32, set: Set) -> NfTablesMessage {

@@ -8,23 +8,19 @@ use std::{
 };
 
 use ipnet::IpNet;
-use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
+use netlink_packet_core::NLM_F_CREATE;
 use netlink_packet_netfilter::{
     NetfilterProtoFamily,
     nftables::{
-        ChainAttribute, ChainMessage, Hook, InetHookNumber, ListAttribute, MetaKey, NfTablesMessage,
-        Operator, RuleAttribute, RuleMessage, SetAttribute, SetFlags, SetMessage, TableAttribute,
-        TableMessage,
+        ChainAttribute, ChainMessage, Hook, InetHookNumber, MetaKey, NfTablesMessage, Operator, SetAttribute,
+        SetFlags, SetMessage,
     },
 };
 
-use super::{Batch, GET_RULES, Table, chain_of, counted_packets};
-use crate::{
-    netlink::{Raw, add_attribute},
-    nftables::expressions::{
-        Rule, SYN, accept, client_has_more_than, comes_from, count, joined, jump_to, linked,
-        more_connections_than, protocol, reset, tcp_flag, to_port, unanswered,
-    },
+use super::{Batch, Table, append_rule, chain_of, counted_packets, create_table, delete_rules, delete_table};
+use crate::nftables::expressions::{
+    Rule, SYN, accept, client_has_more_than, comes_from, count, joined, jump_to, linked,
+    more_connections_than, protocol, reset, tcp_flag, to_port, unanswered,
 };
 
 const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::Inet;
@@ -95,20 +91,6 @@ struct Writer {
 }
 
 impl Writer {
-    fn named(&self) -> TableMessage {
-        TableMessage { attributes: vec![TableAttribute::Name(self.table.clone())] }
-    }
-
-    fn create_table(&mut self) {
-        self.batch.push((NLM_F_CREATE, NfTablesMessage::NewTable(self.named())));
-    }
-
-    /// Creates the table first, because the kernel refuses to delete a missing one.
-    fn delete_table(&mut self) {
-        self.create_table();
-        self.batch.push((NLM_F_ACK, NfTablesMessage::DeleteTable(self.named())));
-    }
-
     fn chain(&mut self, name: &str, mut attributes: Vec<ChainAttribute>) {
         attributes.extend([ChainAttribute::Table(self.table.clone()), ChainAttribute::Name(name.into())]);
         self.batch.push((NLM_F_CREATE, NfTablesMessage::NewChain(ChainMessage { attributes })));
@@ -127,12 +109,7 @@ impl Writer {
     }
 
     fn rule<const N: usize>(&mut self, chain: &str, parts: [Rule; N]) {
-        let attributes = vec![
-            RuleAttribute::Table(self.table.clone()),
-            RuleAttribute::Chain(chain.into()),
-            RuleAttribute::Expressions(joined(parts).into_iter().map(ListAttribute::from).collect()),
-        ];
-        self.batch.push((NLM_F_CREATE | NLM_F_APPEND, NfTablesMessage::NewRule(RuleMessage { attributes })));
+        self.batch.push(append_rule(&self.table, chain, joined(parts)));
     }
 
     fn refuse(&mut self, chain: &str, excess: Rule) {
@@ -197,17 +174,16 @@ impl Table {
             });
         }
         let mut writer = self.admission_writer();
-        writer.delete_table();
-        writer.create_table();
+        // Create the table first, because the kernel refuses to delete a missing one.
+        writer.batch =
+            vec![create_table(&writer.table), delete_table(&writer.table), create_table(&writer.table)];
         writer.limits(links, limits);
         self.commit_in(FAMILY, writer.batch).map(|()| Admission::default())
     }
 
     pub(crate) fn suspend_total(&mut self, is_suspended: bool) -> io::Result<()> {
         let mut writer = self.admission_writer();
-        let attributes =
-            vec![RuleAttribute::Table(self.admission_name()), RuleAttribute::Chain(SUSPENSION.into())];
-        writer.batch.push((NLM_F_ACK, NfTablesMessage::DeleteRule(RuleMessage { attributes })));
+        writer.batch.push(delete_rules(&writer.table, Some(SUSPENSION)));
         if is_suspended {
             writer.rule(SUSPENSION, [accept()]);
         }
@@ -218,18 +194,14 @@ impl Table {
         if self.admission_counters()?.is_empty() {
             return Ok(());
         }
-        let mut writer = self.admission_writer();
-        writer.delete_table();
-        self.commit_in(FAMILY, writer.batch)
+        let name = self.admission_name();
+        self.commit_in(FAMILY, vec![create_table(&name), delete_table(&name)])
     }
 
     /// Returns the sum of the counters of each chain that has rules.
     fn admission_counters(&mut self) -> io::Result<BTreeMap<String, u64>> {
-        let mut content = vec![u8::from(FAMILY), 0, 0, 0];
-        add_attribute(&mut content, 1, &[self.admission_name().as_bytes(), &[0]].concat());
         let mut chains: BTreeMap<String, u64> = BTreeMap::new();
-        self.socket.ask(Raw { kind: GET_RULES, content }, NLM_F_DUMP, |answer| {
-            let rule = answer.content.get(4..).unwrap_or_default();
+        self.read_rules(FAMILY, &self.admission_name(), |rule| {
             if let Some(chain) = chain_of(rule) {
                 *chains.entry(chain.to_owned()).or_default() += counted_packets(rule).unwrap_or(0);
             }

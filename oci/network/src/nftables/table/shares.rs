@@ -7,16 +7,16 @@ use std::{
     net::Ipv4Addr,
 };
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
+use netlink_packet_core::NLM_F_CREATE;
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, Hook, InetHookNumber, ListAttribute, MetaKey, NfTablesMessage, Operator,
-    RuleAttribute, RuleMessage, TableAttribute, TableMessage,
+    ChainAttribute, ChainMessage, Hook, InetHookNumber, MetaKey, NfTablesMessage, Operator,
 };
 
-use super::{Batch, FAMILY, GET_RULES, Table, chain_of, counted_packets};
+use super::{
+    Batch, FAMILY, Table, append_rule, chain_of, counted_packets, create_table, delete_rules, delete_table,
+};
 use crate::{
     links::ALL_LINKS,
-    netlink::{Raw, add_attribute},
     nftables::expressions::{
         DESTINATION, Rule, SOURCE, Unit, accept, count, discard, faster_than, joined, jump_to, linked, local,
         opens_connection, protocol, to_original_port, to_port, translated, within,
@@ -76,11 +76,9 @@ struct Writer {
 
 impl Writer {
     fn new(table: String, keeps_rates: bool) -> Writer {
-        let named = TableMessage { attributes: vec![TableAttribute::Name(table.clone())] };
-        let all_rules = RuleMessage { attributes: vec![RuleAttribute::Table(table.clone())] };
-        let mut batch = vec![(NLM_F_CREATE, NfTablesMessage::NewTable(named))];
+        let mut batch = vec![create_table(&table)];
         if !keeps_rates {
-            batch.push((NLM_F_ACK, NfTablesMessage::DeleteRule(all_rules)));
+            batch.push(delete_rules(&table, None));
         }
         Writer { table, batch, keeps_rates }
     }
@@ -88,9 +86,7 @@ impl Writer {
     /// Starts an empty chain.
     fn chain(&mut self, name: &str) {
         if self.keeps_rates {
-            let attributes =
-                vec![RuleAttribute::Table(self.table.clone()), RuleAttribute::Chain(name.into())];
-            self.batch.push((NLM_F_ACK, NfTablesMessage::DeleteRule(RuleMessage { attributes })));
+            self.batch.push(delete_rules(&self.table, Some(name)));
             return;
         }
         let mut attributes =
@@ -104,12 +100,7 @@ impl Writer {
     }
 
     fn rule<const N: usize>(&mut self, chain: &str, parts: [Rule; N]) {
-        let attributes = vec![
-            RuleAttribute::Table(self.table.clone()),
-            RuleAttribute::Chain(chain.into()),
-            RuleAttribute::Expressions(joined(parts).into_iter().map(ListAttribute::from).collect()),
-        ];
-        self.batch.push((NLM_F_CREATE | NLM_F_APPEND, NfTablesMessage::NewRule(RuleMessage { attributes })));
+        self.batch.push(append_rule(&self.table, chain, joined(parts)));
     }
 
     /// Adds the chain of the share with this number below `parent`. It drops what matches one of `excesses`.
@@ -196,11 +187,9 @@ impl Table {
 
     /// Returns the counters of each share, in the order in which they were written.
     pub(crate) fn read_dropped(&mut self) -> io::Result<Vec<Dropped>> {
-        let mut content = vec![u8::from(FAMILY), 0, 0, 0];
-        add_attribute(&mut content, 1, &[self.shares_name().as_bytes(), &[0]].concat());
         let mut all = BTreeMap::new();
-        self.socket.ask(Raw { kind: GET_RULES, content }, NLM_F_DUMP, |answer| {
-            add_counter(answer.content.get(4..).unwrap_or_default(), &mut all);
+        self.read_rules(FAMILY, &self.shares_name(), |rule| {
+            add_counter(rule, &mut all);
         })?;
         Ok(all.into_values().collect())
     }
@@ -210,8 +199,7 @@ impl Table {
         if self.tables()?.iter().all(|(found, _)| *found != name) {
             return Ok(());
         }
-        let gone = TableMessage { attributes: vec![TableAttribute::Name(name)] };
-        self.commit(vec![(NLM_F_ACK, NfTablesMessage::DeleteTable(gone))])
+        self.commit(vec![delete_table(&name)])
     }
 }
 
