@@ -46,26 +46,6 @@ pub fn thousandths(number: u64) -> String {
 /// The most similar word of `known`, if the edit distance is at most two and less than half of its length.
 pub fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     let alike = known.iter().filter(|name| name.len().abs_diff(word.len()) <= 2);
-    let near = alike.map(|name| (edit_distance(word, name), *name)).min()?;
+    let near = alike.map(|name| (strsim::osa_distance(word, name), *name)).min()?;
     (near.0 <= 2 && near.0 * 2 < near.1.len().max(3)).then_some(near.1)
-}
-
-/// Edit distance with swaps of neighbours (optimal string alignment, Damerau 1964).
-fn edit_distance(a: &str, b: &str) -> usize {
-    let a: Vec<char> = a.chars().take(64).collect();
-    let b: Vec<char> = b.chars().take(64).collect();
-    let mut rows = vec![vec![0usize; b.len() + 1]; a.len() + 1];
-    for i in 0..=a.len() {
-        for j in 0..=b.len() {
-            rows[i][j] = if i == 0 || j == 0 {
-                i + j
-            } else {
-                let change = rows[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
-                let best = change.min(rows[i - 1][j] + 1).min(rows[i][j - 1] + 1);
-                let swapped = i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1];
-                if swapped { best.min(rows[i - 2][j - 2] + 1) } else { best }
-            };
-        }
-    }
-    rows[a.len()][b.len()]
 }
