@@ -244,15 +244,6 @@ pub async fn report(images: Images, node: NodeHandle) {
     }
 }
 
-/// Joins names: `h1, h2 and h3`.
-fn join_names(names: &[String]) -> String {
-    match names {
-        [] => "none".into(),
-        [one] => one.clone(),
-        [first @ .., last] => format!("{} and {last}", first.join(", ")),
-    }
-}
-
 /// Formats a number of bytes for messages: `40 MiB`, `1.5 GiB`.
 fn format_bytes(n: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -281,12 +272,5 @@ mod tests {
     fn sizes_are_short() {
         let shown: Vec<String> = [0, 1023, 1024, 1536, 40 << 20, 3 << 30, 1 << 50].map(format_bytes).into();
         assert_eq!(shown, ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "40 MiB", "3.0 GiB", "1024 TiB"]);
-    }
-
-    #[test]
-    fn lists_are_sentences() {
-        let names = ["a", "b", "c"].map(String::from);
-        assert_eq!(join_names(&names), "a, b and c");
-        assert_eq!(join_names(&names[..1]), "a");
     }
 }

@@ -12,7 +12,7 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::NodeId,
     image::Pinned,
-    util::text::nearest,
+    util::text::{list, nearest},
 };
 use oci_image::{content::NamedImage, digest::Digest, processor::ARCHITECTURES, reference::Reference};
 use wire::images::{ImageName, ImageRequest, ImageResponse};
@@ -21,7 +21,7 @@ use self::{
     private_names::user_of,
     variants::{checked, pin_index, pin_named, pin_own},
 };
-use crate::{Images, agent_ending, invalid, join_names, registry::Resolved};
+use crate::{Images, agent_ending, invalid, registry::Resolved};
 
 /// The timestamp given to a name that a run has fetched from a registry, so that any other assignment of the
 /// name is newer.
@@ -460,11 +460,11 @@ impl std::fmt::Display for QueriedNodes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.answered.as_slice() {
             [] => write!(f, ": this node has none")?,
-            answered => write!(f, ": neither this node nor {}", join_names(answered))?,
+            answered => write!(f, ": neither this node nor {}", list(answered))?,
         }
         match self.unanswered.as_slice() {
             [] => Ok(()),
-            unanswered => write!(f, "; {} did not answer", join_names(unanswered)),
+            unanswered => write!(f, "; {} did not answer", list(unanswered)),
         }
     }
 }

@@ -9,7 +9,11 @@ use agent_core::eviction::log_retention::{DiskNeed, MaxAges};
 use agent_member::dir::DirError;
 use api::documents::images::NodePruned;
 use host::clock;
-use model::{error::Refusal, image::Pinned, util::text::counted};
+use model::{
+    error::Refusal,
+    image::Pinned,
+    util::text::{counted, list},
+};
 use oci_image::{
     content::{self, Store, StoredImage},
     digest::Digest,
@@ -20,7 +24,7 @@ use tokio::{
 };
 use wire::images::{ImageRequest, ImageResponse};
 
-use crate::{Images, format_bytes, join_names, push::RESUME_TIMEOUT};
+use crate::{Images, format_bytes, push::RESUME_TIMEOUT};
 
 /// Determines when unused images and the leftovers of ended runs are removed.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -297,7 +301,7 @@ impl Images {
         }
         let what = match pruned.images.as_slice() {
             [] => "partial and unnamed image content".to_string(),
-            images => join_names(images),
+            images => list(images),
         };
         let text = format!("removed {what}, {why}; freed {}", format_bytes(pruned.freed_bytes));
         // The list can have the private names of several users, so none of them may own the event.

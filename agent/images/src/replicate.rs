@@ -6,7 +6,7 @@ use std::{
 };
 
 use api::documents::images::Image;
-use model::{error::Refusal, ids::NodeId};
+use model::{error::Refusal, ids::NodeId, util::text::list};
 use oci_image::{content::Store, digest::Digest, reference::Reference};
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 use wire::{
@@ -159,7 +159,7 @@ impl Images {
         // Up to this point, the fetch protected the content from garbage collection.
         drop(phase);
         if new {
-            let from = super::join_names(&fetched.sources);
+            let from = list(&fetched.sources);
             let how = match fetched.bytes {
                 0 => ", whose content was here already".to_owned(),
                 n => format!(": {} from {from}", super::format_bytes(n)),

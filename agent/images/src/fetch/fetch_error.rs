@@ -1,9 +1,7 @@
 //! Why an image could not be fetched.
 
-use model::task::symptom::PullFailure;
+use model::{task::symptom::PullFailure, util::text::list};
 use oci_image::digest::Digest;
-
-use crate::join_names;
 
 /// Why an image was not fetched.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -56,10 +54,10 @@ impl FetchError {
 pub(crate) fn describe_queried_nodes(answered: &[String], unanswered: &[String]) -> String {
     match (answered, unanswered) {
         ([], []) => ", but this node sees no others".into(),
-        ([], unanswered) => format!("; {} did not answer", join_names(unanswered)),
-        (answered, []) => format!(" from {}", join_names(answered)),
+        ([], unanswered) => format!("; {} did not answer", list(unanswered)),
+        (answered, []) => format!(" from {}", list(answered)),
         (answered, unanswered) => {
-            format!(" from {}; {} did not answer", join_names(answered), join_names(unanswered))
+            format!(" from {}; {} did not answer", list(answered), list(unanswered))
         }
     }
 }

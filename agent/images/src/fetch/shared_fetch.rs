@@ -3,12 +3,12 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use model::error::Refusal;
+use model::{error::Refusal, util::text::list};
 use oci_image::digest::Digest;
 use tokio::sync::watch;
 use tracing::{Instrument, debug_span};
 
-use crate::{FetchError, Images, format_bytes, join_names, locked};
+use crate::{FetchError, Images, format_bytes, locked};
 
 /// Tenants do not share fetches, so that one tenant's limit cannot hold up anyone else. Each blob is still
 /// transferred only once from each registry.
@@ -58,7 +58,7 @@ pub struct Fetched {
 impl fmt::Display for FetchProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let from: Vec<String> = self.sources.iter().cloned().collect();
-        let from = if from.is_empty() { String::new() } else { format!(" from {}", join_names(&from)) };
+        let from = if from.is_empty() { String::new() } else { format!(" from {}", list(&from)) };
         write!(f, "{from}, {} of {}", format_bytes(self.bytes_done), format_bytes(self.bytes_total))
     }
 }
@@ -67,7 +67,7 @@ impl fmt::Display for Fetched {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.sources.as_slice() {
             [] => write!(f, "{}", format_bytes(self.bytes)),
-            from => write!(f, "{} from {}", format_bytes(self.bytes), join_names(from)),
+            from => write!(f, "{} from {}", format_bytes(self.bytes), list(from)),
         }
     }
 }

@@ -16,6 +16,7 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::NodeId,
     task::symptom::PullFailure,
+    util::text::list,
 };
 use oci_image::{
     content::{self, ImageBlob, IncomingBlob, Lease},
@@ -32,7 +33,6 @@ use self::{
 use crate::{
     FetchError, Images,
     fetch::{pull_claims::Origin, shared_fetch::FetchPhase, turns::Slot},
-    join_names,
     registry::{Order, RegistryError},
 };
 
@@ -321,7 +321,7 @@ impl Transfer<'_> {
             self.contributors.iter().map(|source| self.source_name(*source)).collect();
         from.extend(self.resumed.then(|| "an earlier attempt".to_string()));
         let ImageBlob { what, digest, .. } = self.blob;
-        let from = join_names(&from);
+        let from = list(&from);
         let text =
             format!("discarded {what} {digest} of {} from {from}: it does not match its digest", self.image);
         tracing::warn!("{text}");

@@ -49,3 +49,14 @@ pub fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     let near = alike.map(|name| (strsim::osa_distance(word, name), *name)).min()?;
     (near.0 <= 2 && near.0 * 2 < near.1.len().max(3)).then_some(near.1)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::list;
+
+    #[test]
+    fn lists_are_sentences() {
+        assert_eq!(list(&["a", "b", "c"]), "a, b and c");
+        assert_eq!(list(&["a"]), "a");
+    }
+}
