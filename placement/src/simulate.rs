@@ -43,20 +43,11 @@ impl Node {
         NodeInfo {
             id,
             name: self.name.clone(),
-            addr: String::new(),
-            version: String::new(),
+
             ledger_level: LEVEL,
             labels: self.labels.clone(),
             capacity: self.capacity.clone(),
-            images: Default::default(),
-            volumes: Default::default(),
-            mirrors: Vec::new(),
-            mirror_obstacle: None,
-            failures: Vec::new(),
-            findings: Vec::new(),
-            shutting_down: false,
-            disk_failed: false,
-            network: Default::default(),
+            ..NodeInfo::default()
         }
     }
 }

@@ -217,15 +217,7 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
         ledger_level: raft::known_level(),
         labels,
         capacity,
-        images: Default::default(),
-        volumes: Default::default(),
-        mirrors: Vec::new(),
-        mirror_obstacle: None,
-        failures: Vec::new(),
-        findings: Vec::new(),
-        shutting_down: false,
-        disk_failed: false,
-        network: Default::default(),
+        ..NodeInfo::default()
     }
 }
 

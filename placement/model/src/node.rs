@@ -45,7 +45,7 @@ pub const HTTPS: &str = "net.https";
 /// Properties of a node that rarely change while its agent runs.
 #[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
 #[serde_with::apply(bool => #[serde(default, skip_serializing_if = "std::ops::Not::not")])]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
 pub struct NodeInfo {
     pub id: NodeId,
     pub name: String,
