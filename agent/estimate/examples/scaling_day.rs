@@ -3,10 +3,12 @@
 
 use std::{collections::BTreeMap, error::Error};
 
-use estimate::count::{
-    INTERVAL_MS,
-    simulated::{GOAL, LIMIT_MILLI, Service},
-};
+use estimate::count::{Goal, INTERVAL_MS, Load, Scaler, WINDOW_MS, is_saturated};
+
+use self::simulated::{GOAL, LIMIT_MILLI, Service};
+
+#[path = "../src/count/tests/simulated.rs"]
+mod simulated;
 
 const TASKS_PER_SERVICE: usize = 20;
 /// The time between two samples of the trace.

@@ -1,6 +1,5 @@
 //! Decides how many tasks an autoscaled service needs (PROTOCOL scale-up, scale-down).
 
-pub mod simulated;
 #[cfg(test)]
 mod tests;
 

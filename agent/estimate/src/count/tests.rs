@@ -1,7 +1,7 @@
-use super::{
-    Goal, INTERVAL_MS, Load, Scaler, WINDOW_MS,
-    simulated::{self, Service},
-};
+mod simulated;
+
+use self::simulated::Service;
+use super::{Goal, INTERVAL_MS, Load, Scaler, WINDOW_MS, is_saturated};
 
 const GOAL: Goal = Goal { min: 0, max: 20, per_task: 700, window_ms: WINDOW_MS };
 const WINDOW: u64 = WINDOW_MS / INTERVAL_MS;
