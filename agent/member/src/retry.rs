@@ -36,15 +36,10 @@ impl Retry {
 
     /// For an operation that fails during a fail-over or a partition, and must resume promptly. See [`Backoff::urgent`].
     pub fn urgent(journal: &Journal, what: impl Into<String>, first_pause: Duration) -> Retry {
-        let backoff = Backoff::urgent(first_pause.as_millis() as u64);
-        Retry {
-            journal: journal.clone(),
-            what: what.into(),
-            backoff,
-            is_quiet: true,
-            is_reported: false,
-            resume_ms: 0,
-        }
+        let mut retry = Retry::new(journal, what, first_pause);
+        retry.backoff = Backoff::urgent(first_pause.as_millis() as u64);
+        retry.is_quiet = true;
+        retry
     }
 
     /// Sets the longest pause.
