@@ -99,10 +99,7 @@ impl NodeCore {
         {
             self.end_and_restart(copy, Cause::Stopped, "its address no longer belongs to this node");
         }
-        for copy in self.copies_where(|task| task.waits_for == Some(WaitsFor::Address)) {
-            self.tasks.entry(copy).and_modify(|task| task.not_before = self.now.mono_ms);
-            self.reconcile(copy);
-        }
+        self.retry_waiting(WaitsFor::Address);
     }
 
     pub(crate) fn on_network_examined(&mut self, found: NodeNetwork) {

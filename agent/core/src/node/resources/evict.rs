@@ -119,7 +119,7 @@ impl NodeCore {
     }
 
     /// Immediately rechecks whether the waiting tasks can start.
-    fn retry_waiting(&mut self, waits_for: WaitsFor) {
+    pub(super) fn retry_waiting(&mut self, waits_for: WaitsFor) {
         for copy in self.copies_where(|task| task.waits_for == Some(waits_for)) {
             self.tasks.entry(copy).and_modify(|task| task.not_before = self.now.mono_ms);
             self.reconcile(copy);
