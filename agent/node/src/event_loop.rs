@@ -62,20 +62,17 @@ impl NodeLoop {
         withdrawals: UnboundedSender<Withdrawal>,
     ) -> NodeLoop {
         let tasks = watch::Sender::new(Arc::new(core.eviction_snapshot()));
-        let out = None;
-        let session = None;
-        let wake = None;
-        let unpublished = 0;
+
         NodeLoop {
             core,
             store,
             runner,
             journal,
-            out,
-            session,
-            wake,
+            out: None,
+            session: None,
+            wake: None,
             tasks,
-            unpublished,
+            unpublished: 0,
             services,
             withdrawals,
         }

@@ -132,16 +132,13 @@ const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Runner {
     pub fn new(containers: Arc<Containers>, node: NodeHandle, journal: Journal) -> Runner {
-        let probes = BTreeMap::new();
-        let awaited = BTreeMap::new();
-        let starts = BTreeMap::new();
         Runner {
             containers,
             node,
             journal,
-            probes,
-            awaited,
-            starts,
+            probes: BTreeMap::new(),
+            awaited: BTreeMap::new(),
+            starts: BTreeMap::new(),
             barriers: BTreeMap::new(),
             inits: Arc::default(),
         }

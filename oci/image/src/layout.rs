@@ -60,11 +60,16 @@ impl Found {
         config_bytes: Vec<u8>,
         layer_files: Vec<String>,
     ) -> Self {
-        let digest = Digest::of(&manifest_bytes);
-        let names = Vec::new();
-        let variants = None;
-        let others = Vec::new();
-        Found { names, digest, manifest_bytes, config_bytes, manifest, layer_files, variants, others }
+        Found {
+            names: Vec::new(),
+            digest: Digest::of(&manifest_bytes),
+            manifest_bytes,
+            config_bytes,
+            manifest,
+            layer_files,
+            variants: None,
+            others: Vec::new(),
+        }
     }
 
     /// Returns the number of bytes to process. Everything is copied, and then this machine's layers are unpacked.

@@ -99,12 +99,15 @@ pub fn warnings() -> Option<String> {
 
 /// Measures until the node's loop ends.
 pub async fn run(containers: Arc<Containers>, node: NodeHandle, journal: Journal) {
-    let disks = Disks::default();
-    let machine = Machine::this();
-    let told = BTreeSet::new();
-    let runs = BTreeMap::new();
-    let bands = BTreeMap::new();
-    let mut known = Known { runs, bands, disks, marks: TimeIndex::default(), machine, told, journal };
+    let mut known = Known {
+        runs: BTreeMap::new(),
+        bands: BTreeMap::new(),
+        disks: Disks::default(),
+        marks: TimeIndex::default(),
+        machine: Machine::this(),
+        told: BTreeSet::new(),
+        journal,
+    };
     let mut pause = MEASURE_INTERVAL;
     loop {
         tick(pause).await;
