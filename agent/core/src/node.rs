@@ -205,7 +205,7 @@ impl NodeCore {
         match event {
             // Ignore a placer that has not yet learned that this node was removed.
             Event::Hello { .. } if self.removed => {}
-            Event::Hello { hello, nonce: fresh } => self.on_hello(hello, fresh),
+            Event::Hello { hello, nonce } => self.on_hello(hello, nonce),
             Event::SessionClosed(session) => self.on_closed(session),
             Event::Command(to) if self.session.as_ref().is_some_and(|s| s.id == to.session) => {
                 self.on_command(to)

@@ -291,8 +291,8 @@ impl Node {
     pub(crate) fn handle(&self, end: AgentEnd) {
         let node = &mut *self.0.lock().unwrap();
         match end {
-            AgentEnd::Hello { hello, fresh, out } => {
-                let session = SessionId { placer: hello.nonce, agent: fresh };
+            AgentEnd::Hello { hello, nonce, out } => {
+                let session = SessionId { placer: hello.nonce, agent: nonce };
                 let _ = out.send(ToPlacer::Welcome(Welcome::Open { session, epoch: 1 }));
                 node.placer = Some(hello.placer);
                 node.session = Some((session, out, 0));

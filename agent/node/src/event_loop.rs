@@ -129,9 +129,9 @@ impl NodeLoop {
                     look(&self.core);
                     continue;
                 }
-                NodeMsg::Session(AgentEnd::Hello { hello, fresh, out }) => {
+                NodeMsg::Session(AgentEnd::Hello { hello, nonce, out }) => {
                     self.out = Some(out);
-                    Event::Hello { hello, nonce: fresh }
+                    Event::Hello { hello, nonce }
                 }
                 NodeMsg::Session(AgentEnd::Order(order)) => Event::Command(order),
                 NodeMsg::Session(AgentEnd::Closed(session)) => {

@@ -158,11 +158,11 @@ async fn serve_session(from: NodeId, stream: Stream, streams: &Streams) {
         AgentEnd::Hello { hello, .. } if hello.placer != from => {
             tracing::warn!("node {from} claims to be the placer {}: its session is refused", hello.placer);
         }
-        AgentEnd::Hello { hello, fresh, out } => {
+        AgentEnd::Hello { hello, nonce, out } => {
             // Record the placer before the promise is written, so that a node with a hung disk can still
             // forward requests.
             streams.cell.record_placer(Acting { node: hello.placer, activation: hello.activation });
-            streams.node.session(AgentEnd::Hello { hello, fresh, out });
+            streams.node.session(AgentEnd::Hello { hello, nonce, out });
         }
         AgentEnd::Order(message) if message.needs_entry > 0 => {
             let node = streams.node.clone();

@@ -80,7 +80,7 @@ impl Session {
 #[derive(Debug)]
 pub(crate) struct Opening {
     hello: Hello,
-    fresh: u64,
+    nonce: u64,
     pub(crate) ticket: Ticket,
     /// Monotonic time of the retry after a failed write.
     pub(crate) retry_at: Option<u64>,
@@ -88,7 +88,7 @@ pub(crate) struct Opening {
 }
 
 impl NodeCore {
-    pub(crate) fn on_hello(&mut self, hello: Hello, fresh: u64) {
+    pub(crate) fn on_hello(&mut self, hello: Hello, nonce: u64) {
         if hello.activation < self.promise {
             return self.out.push(Action::Welcome(Welcome::Promised(self.promise)));
         }
@@ -99,7 +99,7 @@ impl NodeCore {
         let newer = hello.activation > self.promise || self.opening.is_some();
         self.promise = hello.activation;
         let ticket = if newer { self.store(vec![StoreChange::Promise(self.promise)]) } else { Ticket::MAX };
-        self.opening = Some(Opening { hello, fresh, ticket, retry_at: None, write_error: None });
+        self.opening = Some(Opening { hello, nonce, ticket, retry_at: None, write_error: None });
         if !newer {
             self.open_session();
         }
@@ -131,8 +131,8 @@ impl NodeCore {
     fn open_session(&mut self) {
         self.update_task_list();
         self.send_all_profiles();
-        let Some(Opening { hello, fresh, .. }) = self.opening.take() else { return };
-        let id = SessionId { placer: hello.nonce, agent: fresh };
+        let Some(Opening { hello, nonce, .. }) = self.opening.take() else { return };
+        let id = SessionId { placer: hello.nonce, agent: nonce };
         self.out.push(Action::Welcome(Welcome::Open { session: id, epoch: self.config.epoch }));
         self.session = Some(Session {
             id,

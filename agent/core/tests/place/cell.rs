@@ -96,7 +96,7 @@ struct Cell {
     wake: Option<u64>,
     proposed: VecDeque<Command>,
     nodes: BTreeMap<NodeId, Node>,
-    fresh: u64,
+    nonce: u64,
     standing: BTreeMap<NodeId, NodeStatus>,
     checks: Checks,
     /// Set if jobs of different priorities contend for the nodes.
@@ -115,7 +115,7 @@ impl Cell {
             wake: None,
             proposed: VecDeque::new(),
             nodes: BTreeMap::new(),
-            fresh: 0,
+            nonce: 0,
             standing: BTreeMap::new(),
             checks: Checks::default(),
             contention: None,
@@ -330,10 +330,10 @@ impl Cell {
             return;
         }
         let Some(activation) = self.place.activation() else { return };
-        self.fresh += 1;
-        self.nodes.get_mut(&id).unwrap().greeting = Some(self.fresh);
-        let fresh = self.fresh;
-        self.on_node(id, |node, _| Some(node.hello(activation, fresh)));
+        self.nonce += 1;
+        self.nodes.get_mut(&id).unwrap().greeting = Some(self.nonce);
+        let nonce = self.nonce;
+        self.on_node(id, |node, _| Some(node.hello(activation, nonce)));
     }
 
     /// Ends a session. Messages in both directions are lost.

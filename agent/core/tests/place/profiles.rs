@@ -40,7 +40,7 @@ struct Cell {
     ledger: Ledger,
     place: PlacerCore,
     nodes: BTreeMap<NodeId, Node>,
-    fresh: u64,
+    nonce: u64,
     to_placer: VecDeque<PlacerEvent>,
 }
 
@@ -51,7 +51,7 @@ impl Cell {
             ledger: Ledger::default(),
             place: PlacerCore::new(PlacerConfig::default()),
             nodes: BTreeMap::new(),
-            fresh: 0,
+            nonce: 0,
             to_placer: VecDeque::new(),
         };
         cell.entry(Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 });
@@ -80,9 +80,9 @@ impl Cell {
         let activation = self.ledger.activation;
         self.placer(PlacerEvent::Activated { activation, ledger: Arc::new(self.ledger.clone()) });
         for id in self.alive() {
-            self.fresh += 1;
-            let hello = Hello { protocol: PROTOCOL.into(), placer: NodeId(1), activation, nonce: self.fresh };
-            self.node(id, Event::Hello { hello, nonce: self.fresh });
+            self.nonce += 1;
+            let hello = Hello { protocol: PROTOCOL.into(), placer: NodeId(1), activation, nonce: self.nonce };
+            self.node(id, Event::Hello { hello, nonce: self.nonce });
         }
         self.placer_hears();
     }

@@ -77,7 +77,7 @@ struct Script {
     now: u64,
     nodes: BTreeMap<String, NodeModel>,
     sessions: BTreeMap<String, (SessionId, u64)>,
-    fresh: u64,
+    nonce: u64,
     last: BTreeMap<String, FromAgent>,
     proposed: VecDeque<Command>,
     /// Names of all jobs, also of deleted ones.
@@ -96,7 +96,7 @@ impl Script {
             now: 1_000,
             nodes: BTreeMap::new(),
             sessions: BTreeMap::new(),
-            fresh: 0,
+            nonce: 0,
             last: BTreeMap::new(),
             proposed: VecDeque::new(),
             names: BTreeMap::new(),
@@ -198,8 +198,8 @@ impl Script {
     fn session_line(&mut self, words: &[&str], name: String) -> Option<()> {
         match words[0] {
             "open" => {
-                self.fresh += 1;
-                let session = SessionId { placer: self.fresh, agent: self.fresh };
+                self.nonce += 1;
+                let session = SessionId { placer: self.nonce, agent: self.nonce };
                 self.sessions.insert(name.clone(), (session, 0));
                 self.nodes.get_mut(&name).unwrap().offers.clear();
                 self.event(PlacerEvent::SessionOpened { node: self.id(&name), session });

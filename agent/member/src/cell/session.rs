@@ -55,7 +55,7 @@ pub enum AgentEnd {
     /// A placer wants to open a session. The response and all later messages are sent to `out`.
     Hello {
         hello: Hello,
-        fresh: u64,
+        nonce: u64,
         out: UnboundedSender<ToPlacer>,
     },
     Order(ToAgent),
@@ -82,7 +82,7 @@ pub async fn agent_end<S: AsyncRead + AsyncWrite>(
     }
     own.greeted_by(hello.placer);
     let (out, mut outbox) = unbounded_channel();
-    tell(AgentEnd::Hello { hello, fresh: random_nonce(), out });
+    tell(AgentEnd::Hello { hello, nonce: random_nonce(), out });
     let Some(ToPlacer::Welcome(welcome)) = outbox.recv().await else {
         return Err(SessionError::Closed);
     };

@@ -269,7 +269,7 @@ impl World {
                 self.agents.get_mut(&id).unwrap().standby.named = standby.map(|digest| (stream, digest));
                 self.checks.promises.hello(id, hello.activation);
                 self.mislead_node(id, &mut hello);
-                let fresh = random_in(0..u64::MAX);
+                let nonce = random_in(0..u64::MAX);
                 let agent = self.agents.get_mut(&id).unwrap();
                 let before = agent.hello_stream.replace(stream);
                 agent.known_placer = Some(hello.placer);
@@ -279,7 +279,7 @@ impl World {
                 if let Some(before) = before {
                     self.send(before, Direction::ToPlacer, Frame::End);
                 }
-                self.handle_node_event(id, Event::Hello { hello, nonce: fresh });
+                self.handle_node_event(id, Event::Hello { hello, nonce });
             }
             Frame::Command(order)
                 if self.disabled_rule == Some(Rule::CancelOnTrial)

@@ -60,8 +60,8 @@ impl World {
             };
             if due {
                 let before = link.stream.take();
-                let fresh = random_in(0..u64::MAX);
-                let hello = Hello { protocol: PROTOCOL.into(), placer: id, activation, nonce: fresh };
+                let nonce = random_in(0..u64::MAX);
+                let hello = Hello { protocol: PROTOCOL.into(), placer: id, activation, nonce };
                 // The earlier hello may still arrive.
                 before.into_iter().for_each(|stream| self.send(stream, Direction::ToAgent, Frame::End));
                 let standby = self.agents.get_mut(&id).unwrap().standby.kept.remove(&node);

@@ -17,7 +17,7 @@ use crate::node::spec::spec;
 pub(crate) struct Placer {
     pub(crate) activation: u64,
     seq: u64,
-    fresh: u64,
+    nonce: u64,
     pub(crate) session: Option<SessionId>,
     /// Set once the session has sent its full report.
     pub(crate) view: BTreeMap<TaskKey, Report>,
@@ -62,7 +62,7 @@ impl Placer {
         Placer {
             activation: 3,
             seq: 0,
-            fresh: 0,
+            nonce: 0,
             session: None,
             view: BTreeMap::new(),
             reported: false,
@@ -75,13 +75,13 @@ impl Placer {
     }
 
     pub(crate) fn hello(&mut self, activation: u64) -> Hello {
-        self.fresh += 1;
+        self.nonce += 1;
         self.session = None;
         self.reported = false;
         self.view.clear();
         self.sent.clear();
         let activation = Activation { cell: 1, index: activation };
-        Hello { protocol: PROTOCOL.into(), placer: NodeId(7), activation, nonce: self.fresh }
+        Hello { protocol: PROTOCOL.into(), placer: NodeId(7), activation, nonce: self.nonce }
     }
 
     pub(crate) fn hear(&mut self, message: FromAgent) {

@@ -349,8 +349,8 @@ impl World {
     fn say_hello(&mut self) {
         let hello = self.placer.hello(self.placer.activation);
         self.checks.session(None);
-        let fresh = self.now.mono_ms;
-        self.feed(Event::Hello { hello, nonce: fresh });
+        let nonce = self.now.mono_ms;
+        self.feed(Event::Hello { hello, nonce });
     }
 
     /// Kills and restarts the agent. A random number of the pending writes reach the disk.

@@ -128,9 +128,9 @@ impl Node {
         }
     }
 
-    pub(crate) fn hello(&self, activation: Activation, fresh: u64) -> Event {
-        let hello = Hello { protocol: PROTOCOL.into(), placer: NodeId(1), activation, nonce: fresh };
-        Event::Hello { hello, nonce: fresh }
+    pub(crate) fn hello(&self, activation: Activation, nonce: u64) -> Event {
+        let hello = Hello { protocol: PROTOCOL.into(), placer: NodeId(1), activation, nonce };
+        Event::Hello { hello, nonce }
     }
 
     pub(crate) fn handle(&mut self, event: Event, now: Now) -> Told {
