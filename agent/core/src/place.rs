@@ -553,8 +553,8 @@ impl Active {
                 // A member admitted after this activation cannot have obeyed an older placer
                 // (PROTOCOL agent-promise).
                 let new = member.admitted > self.activation.index;
-                let standing = if new { NodeStatus::Disconnected } else { NodeStatus::NotReported };
-                NodeView { status: standing, ..NodeView::default() }
+                let status = if new { NodeStatus::Disconnected } else { NodeStatus::NotReported };
+                NodeView { status, ..NodeView::default() }
             });
             node.name.clone_from(&member.name);
             node.draining = member.draining;

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_crowd_of_strangers_only_the_slow_give_way() {
+    fn only_slow_handshakes_are_evicted_when_unknown_peers_fill_the_table() {
         let mut handshakes = Handshakes::default();
         let mut begin = |from, now| handshakes.admit_stranger(address(from), now);
         let mut crowd: Vec<Permit> = (0..1_000).filter_map(|from| begin(from, START)).collect();

@@ -144,7 +144,7 @@ impl Known {
     ) -> Vec<Event> {
         let mut events = Vec::new();
         let mut usage = BTreeMap::new();
-        let mut strain = BTreeMap::new();
+        let mut pressures = BTreeMap::new();
         let mut before = std::mem::take(&mut self.runs);
         let log = KernelLog::default();
         self.disks.begin(&containers.bundles, running.iter().map(|container| container.run));
@@ -171,7 +171,7 @@ impl Known {
             self.disks
                 .consider(containers, Walk { run, cgroup: cgroup.clone(), limit: disk, cpu_us: now.cpu_us });
             usage.insert(run, used);
-            strain.extend(now.strain(&cgroup, last.as_ref()).map(|strain| (run, strain)));
+            pressures.extend(now.measure_pressure(&cgroup, last.as_ref()).map(|pressure| (run, pressure)));
             if now.oom_kills > last.map_or(0, |last| last.oom_kills) {
                 let cause = oom_cause(cgroup.out_of_memory_with(&log));
                 events.push(Event::Run { run, event: RunEvent::OomKills { count: now.oom_kills, cause } });
@@ -186,7 +186,7 @@ impl Known {
         }
         let on: BTreeSet<Band> = running.iter().map(|container| container.band).collect();
         let bands = self.look_at_bands(&containers.tree, &on, clock::now().mono_ms);
-        events.extend((!strain.is_empty()).then_some(Event::PressureMeasured(strain)));
+        events.extend((!pressures.is_empty()).then_some(Event::PressureMeasured(pressures)));
         events.extend(bands.map(Event::BandPressureMeasured));
         events.extend((has_allocs || !usage.is_empty()).then_some(Event::UsageMeasured(usage)));
         events
@@ -205,13 +205,13 @@ impl Known {
             return None;
         }
         let before = std::mem::take(&mut self.bands);
-        let mut strain = BTreeMap::new();
+        let mut pressures = BTreeMap::new();
         for &on in on {
             let now = Counted { at_ms, cpu_us: None, busy: true, counters: tree.counters(cgroup_band(on)) };
-            strain.extend(before.get(&on).map(|before| (on, now.since(before))));
+            pressures.extend(before.get(&on).map(|before| (on, now.since(before))));
             self.bands.insert(on, now);
         }
-        Some(strain)
+        Some(pressures)
     }
 }
 
@@ -273,7 +273,7 @@ impl Seen {
 
     /// Measures the pressure of the run, at intervals of [`PRESSURE_INTERVAL_MS`], and once more after it has become
     /// idle.
-    fn strain(&mut self, cgroup: &Placement, last: Option<&Seen>) -> Option<ResourcePressure> {
+    fn measure_pressure(&mut self, cgroup: &Placement, last: Option<&Seen>) -> Option<ResourcePressure> {
         let before = last.and_then(|last| last.counted);
         let due = |before: &Counted| {
             self.at_ms >= before.at_ms + PRESSURE_INTERVAL_MS && (before.cpu_us != self.cpu_us || before.busy)

@@ -34,11 +34,11 @@ fn a_node_is_what_the_placer_and_membership_say_together() {
         (NotReported, true, true, Suspect),
         (NotReported, false, true, NodeState::Gone),
     ];
-    for (standing, alive, stale, word) in cases {
+    for (status, alive, stale, word) in cases {
         let row = NodeRow {
             id: NodeId(1),
             name: "n1".into(),
-            status: standing,
+            status,
             suspect: false,
             info: None,
             labels: Default::default(),
@@ -59,7 +59,7 @@ fn a_node_is_what_the_placer_and_membership_say_together() {
             ..Seen::default()
         };
         let document = node(&row, &seen);
-        assert!(document.state.is(word), "{standing:?} {alive} {stale}: {document:?}");
+        assert!(document.state.is(word), "{status:?} {alive} {stale}: {document:?}");
         assert_eq!(document.addr.as_deref(), Some("10.0.0.1:7411"));
     }
 }

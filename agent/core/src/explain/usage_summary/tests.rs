@@ -101,12 +101,12 @@ pub fn part(id: u64, tasks: Vec<Report>, ended: Vec<EndedRuns>) -> NodeSnapshot 
 #[test]
 fn amounts_are_summed_and_the_highest_pressure_counts() {
     let of = |id, io, cpu| {
-        let strain = ResourcePressure {
+        let pressure = ResourcePressure {
             io_bytes_per_second: io,
             waits_for_cpu_permille: cpu,
             ..ResourcePressure::default()
         };
-        NodeSnapshot { pressure: [(Band::Batch, strain)].into(), ..part(id, Vec::new(), Vec::new()) }
+        NodeSnapshot { pressure: [(Band::Batch, pressure)].into(), ..part(id, Vec::new(), Vec::new()) }
     };
     let parts = [of(1, Some(5), None), of(2, None, Some(70)), of(3, Some(6), Some(900))];
     let expected = ResourcePressure {

@@ -52,12 +52,12 @@ struct Window {
     seen_ms: u64,
     peak: u64,
     /// Time of the last report of its CPU throttling.
-    strained_ms: u64,
+    pressure_seen_ms: u64,
 }
 
 impl Window {
     fn shift(&mut self, by_ms: i64) {
-        for ms in [&mut self.from_ms, &mut self.seen_ms, &mut self.strained_ms] {
+        for ms in [&mut self.from_ms, &mut self.seen_ms, &mut self.pressure_seen_ms] {
             *ms = ms.saturating_add_signed(by_ms);
         }
     }
@@ -93,7 +93,7 @@ impl History {
             self.make_room();
             self.jobs.insert(job.clone(), JobProfile::default());
         }
-        let new = Window { from_ms: now_ms, seen_ms: now_ms, peak: memory, strained_ms: now_ms };
+        let new = Window { from_ms: now_ms, seen_ms: now_ms, peak: memory, pressure_seen_ms: now_ms };
         let window = self.runs.entry(run).or_insert(new);
         let Some(history) = self.jobs.get_mut(job) else { return };
         let passed_ms = now_ms.saturating_sub(window.seen_ms).min(MAX_SAMPLE_MS);
@@ -116,8 +116,8 @@ impl History {
     /// Records that a run was throttled at its CPU limit for this share of the time since the last call, in thousandths.
     pub(crate) fn record_throttling(&mut self, run: RunId, job: &JobKey, permille: u64, now_ms: u64) {
         let (Some(window), Some(history)) = (self.runs.get_mut(&run), self.jobs.get_mut(job)) else { return };
-        let passed_ms = now_ms.saturating_sub(window.strained_ms).min(MAX_SAMPLE_MS);
-        window.strained_ms = now_ms;
+        let passed_ms = now_ms.saturating_sub(window.pressure_seen_ms).min(MAX_SAMPLE_MS);
+        window.pressure_seen_ms = now_ms;
         // With several processors the share can be above 1000.
         history.record_throttled(passed_ms as f64 / 1000.0 * permille.min(1000) as f64 / 1000.0, now_ms);
     }

@@ -58,10 +58,10 @@ impl NodeCore {
     }
 
     /// Records pressure measurements. Placement does not use them, so small changes wait for the next report.
-    pub(crate) fn on_pressure_measured(&mut self, strains: BTreeMap<RunId, ResourcePressure>) {
-        for (id, strain) in strains {
+    pub(crate) fn on_pressure_measured(&mut self, pressures: BTreeMap<RunId, ResourcePressure>) {
+        for (id, pressure) in pressures {
             if let Some(task) = self.tasks.get_mut(&id.copy()).filter(|task| task.run_id() == Some(id)) {
-                if task.pressure.replace(strain).is_none_or(|before| pressure_changed(&before, &strain)) {
+                if task.pressure.replace(pressure).is_none_or(|before| pressure_changed(&before, &pressure)) {
                     self.dirty.insert(id.key);
                 }
                 let spec = &task.record.spec;
@@ -69,11 +69,11 @@ impl NodeCore {
                 // Skip tasks with an I/O limit, whose waits come from that limit and not from a slow node.
                 if spec.container.is_latency_sensitive(spec.band)
                     && spec.container.io.is_unlimited()
-                    && slowness::is_busy(&strain, cpu_milli)
+                    && slowness::is_busy(&pressure, cpu_milli)
                 {
-                    self.slowness.observe(id, &strain, cpu_milli, self.now.mono_ms);
+                    self.slowness.observe(id, &pressure, cpu_milli, self.now.mono_ms);
                 }
-                let held_back = strain.throttled_permille.unwrap_or(0);
+                let held_back = pressure.throttled_permille.unwrap_or(0);
                 self.history.record_throttling(id, &task.record.spec.job.base(), held_back, self.now.wall_ms);
             }
         }

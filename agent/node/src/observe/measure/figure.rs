@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn strain_is_what_grew_and_nothing_where_nobody_tells() {
+    fn pressure_is_the_growth_of_a_counter_and_unknown_without_one() {
         let counted = |at_ms, counters| Counted { at_ms, cpu_us: None, busy: true, counters };
         let then = Counters {
             throttled_us: Some(1_000),
@@ -158,7 +158,7 @@ mod tests {
             io_bytes: Some(1_000),
             stalled_us: [Some(2_500_000), Some(7), Some(0)],
         };
-        let strain = counted(20_000, now).since(&counted(10_000, then));
+        let pressure = counted(20_000, now).since(&counted(10_000, then));
         let expected = ResourcePressure {
             memory_peak_bytes: Some(7),
             io_bytes_per_second: Some(100),
@@ -167,6 +167,6 @@ mod tests {
             waits_for_memory_permille: None,
             waits_for_io_permille: None,
         };
-        assert_eq!(strain, expected);
+        assert_eq!(pressure, expected);
     }
 }
