@@ -15,6 +15,6 @@ fn main() {
 }
 
 fn glibc_minor_version() -> Option<u32> {
-    let said = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?.stdout;
-    String::from_utf8(said).ok()?.trim().split('.').nth(1)?.parse().ok()
+    let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?.stdout;
+    String::from_utf8(output).ok()?.trim().split('.').nth(1)?.parse().ok()
 }

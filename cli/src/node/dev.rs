@@ -37,11 +37,11 @@ pub(crate) fn dev(socket: Option<PathBuf>, out: &Output) -> Result<(), Failure> 
     config.labels.entry("public".into()).or_insert_with(|| "true".into());
     let data = config.data.display().to_string();
     let json = out.is_json();
-    let mut said = Ok(());
+    let mut printed = Ok(());
     let ended = agent::run(config, |mut ready| {
         ready.warnings.extend(left);
         let took = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
-        said = if json {
+        printed = if json {
             out.print_json(&json!({
                 "cell": ready.cell, "node": ready.node.name, "socket": ready.socket, "data": data,
                 "pid": std::process::id(), "started_in_ms": took, "warnings": ready.warnings,
@@ -52,10 +52,10 @@ pub(crate) fn dev(socket: Option<PathBuf>, out: &Output) -> Result<(), Failure> 
     });
     let removed = temp.close().map_err(Failure::system("remove the cell's directory"));
     ended.map_err(|ended| *ended.failure).and(removed)?;
-    if !json && said.is_ok() {
-        said = out.print_text("stopped the containers and the agent, deleted the cell");
+    if !json && printed.is_ok() {
+        printed = out.print_text("stopped the containers and the agent, deleted the cell");
     }
-    said
+    printed
 }
 
 /// Handles SIGHUP (the terminal was closed) as SIGTERM, so that the cell is cleaned up.

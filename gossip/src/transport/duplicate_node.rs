@@ -23,8 +23,8 @@ pub(super) fn turn_away(connection: &Connection, here_for: Duration) {
 /// is treated as the older one.
 pub(super) async fn age(connection: &Connection) -> Duration {
     let ended = timeout(CLOSE_TIMEOUT, connection.closed()).await.ok();
-    let said = ended.and_then(|ended| CloseCode::DuplicateNode.reason(&ended)?.parse().ok());
-    said.map_or(Duration::MAX, Duration::from_millis)
+    let age_ms = ended.and_then(|ended| CloseCode::DuplicateNode.reason(&ended)?.parse().ok());
+    age_ms.map_or(Duration::MAX, Duration::from_millis)
 }
 
 impl Transport {

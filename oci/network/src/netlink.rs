@@ -66,7 +66,7 @@ impl Socket {
         self.send(&datagram).map_err(failed)?;
         while waiting.contains(&true) {
             let answer = self.receive().map_err(failed)?;
-            for (header, said) in messages(&answer) {
+            for (header, payload) in messages(&answer) {
                 // Ignore responses to earlier requests.
                 let at = header.sequence_number.wrapping_sub(first) as usize;
                 let (Some(wait), libc::NLMSG_ERROR) = (waiting.get_mut(at), i32::from(header.message_type))
@@ -76,7 +76,7 @@ impl Socket {
                 *wait = false;
                 // Returning early is safe, because later calls skip the remaining responses by their sequence
                 // numbers.
-                parse_ack(said).map_err(|source| Refused { at, source })?;
+                parse_ack(payload).map_err(|source| Refused { at, source })?;
             }
         }
         Ok(())
@@ -104,14 +104,14 @@ impl Socket {
         self.send(&serialized(message, NLM_F_REQUEST | flags, self.sequence))?;
         loop {
             let answer = self.receive()?;
-            for (header, said) in messages(&answer) {
+            for (header, payload) in messages(&answer) {
                 if header.sequence_number != self.sequence {
                     continue;
                 }
                 match i32::from(header.message_type) {
                     libc::NLMSG_DONE => return Ok(()),
-                    libc::NLMSG_ERROR => return parse_ack(said),
-                    _ => M::deserialize(&header, said).into_iter().for_each(&mut read),
+                    libc::NLMSG_ERROR => return parse_ack(payload),
+                    _ => M::deserialize(&header, payload).into_iter().for_each(&mut read),
                 }
             }
         }
@@ -200,9 +200,9 @@ pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (NetlinkHeader,
         bytes.first()?;
         let header = NetlinkHeader::parse(&NetlinkBuffer::new_checked(bytes).ok()?).ok()?;
         let length = header.length as usize;
-        let said = bytes.get(HEADER..length)?;
+        let payload = bytes.get(HEADER..length)?;
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
-        Some((header, said))
+        Some((header, payload))
     })
 }
 

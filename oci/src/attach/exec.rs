@@ -223,12 +223,12 @@ impl CommandHandle {
 
     /// Wait until the command and everything it has started have ended. Blocking.
     pub fn wait(mut self) -> Result<ExitStatus, Error> {
-        let said = message::receive(&self.control);
+        let received = message::receive(&self.control);
         if let Some(mut child) = self.child.take() {
             // The helper exits after this message, and only needs to be reaped.
             let _ = child.wait();
         }
-        match said.map_err(Error::Helper)? {
+        match received.map_err(Error::Helper)? {
             Some((HelperMessage::Ended(status), _)) => Ok(status),
             _ => Err(Error::Helper(io::ErrorKind::UnexpectedEof.into())),
         }

@@ -235,8 +235,8 @@ fn create(prepared: Prepared, shared: Shared, log_cap: u64) -> Result<Built, Fai
             );
         }
     };
-    let said = StartMessage { init: u64::from(init.unsigned_abs()), log_cap };
-    File::from(start_pipe).write_all(&said.bytes()).step("send the container's pid to the shim")?;
+    let start_message = StartMessage { init: u64::from(init.unsigned_abs()), log_cap };
+    File::from(start_pipe).write_all(&start_message.bytes()).step("send the container's pid to the shim")?;
     let state = File::open(state.join(CONTAINER_ID)).step("open libcontainer's state")?.into();
     Ok(Built { init, state, report, lock })
 }
@@ -334,9 +334,9 @@ fn adapt(start: &Start<'_>, spec: &mut Spec, container_root: &ContainerRoot) -> 
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     for next in std::iter::successors(error.source(), |&cause| cause.source()) {
-        let said = next.to_string();
-        if !text.contains(&said) {
-            text = format!("{text}: {said}");
+        let cause = next.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
         }
     }
     text

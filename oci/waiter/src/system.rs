@@ -137,9 +137,9 @@ pub(crate) fn child_exit_signals() -> Option<Fd> {
 
 /// Reset the descriptor of [`child_exit_signals`] after it was readable.
 pub(crate) fn drain(ends: &Fd) {
-    let mut said = [MaybeUninit::<u8>::uninit(); size_of::<libc::signalfd_siginfo>()];
+    let mut buffer = [MaybeUninit::<u8>::uninit(); size_of::<libc::signalfd_siginfo>()];
     // The read fails with `EAGAIN` if no signal is pending, which is fine.
-    let _ = read(ends.0, &mut said);
+    let _ = read(ends.0, &mut buffer);
 }
 
 pub(crate) fn kill(pid: i32, signal: i32) {

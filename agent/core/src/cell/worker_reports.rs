@@ -163,9 +163,9 @@ impl Belief {
                 *text = truncate(std::mem::take(text), MAX_TEXT_BYTES);
             }
         }
-        let said = std::mem::take(&mut info.capacity).0.into_iter();
+        let claimed = std::mem::take(&mut info.capacity).0.into_iter();
         info.capacity.0 =
-            said.filter(|(name, _)| name.len() <= MAX_NAME_BYTES).take(MAX_WORKER_RESOURCES).collect();
+            claimed.filter(|(name, _)| name.len() <= MAX_NAME_BYTES).take(MAX_WORKER_RESOURCES).collect();
         if let Some(pinned) = pinned {
             // The size of a disk can differ a little between two starts.
             let more = info.capacity.0.iter().find(|(name, amount)| **amount / 11 * 10 > pinned.get(name));
@@ -229,15 +229,15 @@ impl Belief {
         snapshot.voter = false;
     }
 
-    fn diagnosis(&self, said: &mut NodeDiagnosis) {
-        said.node = self.id;
-        said.name = self.member.name.clone();
-        (said.voter, said.is_placer, said.newer_copy, said.brake) = Default::default();
-        said.unavailable_volumes.clear();
-        said.mirror_issues.clear();
-        (said.not_reporting, said.lost_changes, said.missed_backups) = Default::default();
-        said.applied = said.applied.min(self.applied);
-        said.capacity =
+    fn diagnosis(&self, reported: &mut NodeDiagnosis) {
+        reported.node = self.id;
+        reported.name = self.member.name.clone();
+        (reported.voter, reported.is_placer, reported.newer_copy, reported.brake) = Default::default();
+        reported.unavailable_volumes.clear();
+        reported.mirror_issues.clear();
+        (reported.not_reporting, reported.lost_changes, reported.missed_backups) = Default::default();
+        reported.applied = reported.applied.min(self.applied);
+        reported.capacity =
             self.member.worker.as_ref().and_then(|worker| worker.capacity.clone()).unwrap_or_default();
     }
 }

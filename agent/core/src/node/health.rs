@@ -61,9 +61,9 @@ struct CheckState {
 impl Checks {
     /// Continues from stored results. The number of failures in a row is not stored: it starts at 0.
     fn resume(checked: CheckResults) -> Checks {
-        let said = |good| CheckState { good, failed: 0 };
+        let with_result = |good| CheckState { good, failed: 0 };
         let CheckResults { health, ready, .. } = checked;
-        Checks { on: false, live: said(health), ready: said(ready) }
+        Checks { on: false, live: with_result(health), ready: with_result(ready) }
     }
 
     /// The results to store.
@@ -91,14 +91,14 @@ impl Task {
         let run = self.run.as_ref().filter(|r| matches!(r.stage, Stage::Running { .. }))?;
         let mut checks = run.checks;
         let spec = &self.record.spec;
-        let said: Vec<Option<bool>> = Check::ALL
+        let results: Vec<Option<bool>> = Check::ALL
             .into_iter()
             .filter(|check| spec.check(*check).is_some())
             .map(|check| checks.state_mut(check).good)
             .collect();
-        match said.contains(&Some(false)) {
+        match results.contains(&Some(false)) {
             true => Some(false),
-            false => (!said.is_empty() && !said.contains(&None)).then_some(true),
+            false => (!results.is_empty() && !results.contains(&None)).then_some(true),
         }
     }
 
@@ -180,10 +180,10 @@ impl NodeCore {
         let Some(task) = self.tasks.get_mut(&copy).filter(|task| task.goal == Goal::Run) else { return };
         let (Some(health), Some(run)) = (task.record.spec.check(check), task.run.as_mut()) else { return };
         let Stage::Running { since, ran_ms, .. } = run.stage else { return };
-        let said = run.checks.state_mut(check);
+        let state = run.checks.state_mut(check);
         if outcome == CheckOutcome::Passed {
-            said.failed = 0;
-            if said.good.replace(true) != Some(true) {
+            state.failed = 0;
+            if state.good.replace(true) != Some(true) {
                 self.on_check_passed(copy, check, text);
             }
             return;
@@ -194,7 +194,7 @@ impl NodeCore {
         });
         // Reaching the limit of failures can take minutes, so tell a waiting user about the first timeout.
         if let Some(timeout) = &timeout
-            && said.good.is_none()
+            && state.good.is_none()
         {
             let reason = format!("a {check} check failed: {timeout}");
             task.record.symptom = Some(Symptom::new(kind.clone(), &reason));
@@ -203,15 +203,15 @@ impl NodeCore {
         }
         // Before the first success, failures within `start_ms` do not count.
         let runs_for = now.saturating_sub(since).saturating_add(ran_ms);
-        if said.good.is_none() && runs_for < health.start_ms {
+        if state.good.is_none() && runs_for < health.start_ms {
             return;
         }
-        said.failed = said.failed.saturating_add(1);
-        if said.failed < health.failures.max(1) || check == Check::Ready && said.good == Some(false) {
+        state.failed = state.failed.saturating_add(1);
+        if state.failed < health.failures.max(1) || check == Check::Ready && state.good == Some(false) {
             return;
         }
-        said.good = Some(false);
-        let failed = format!("{} {check} checks failed in a row", said.failed);
+        state.good = Some(false);
+        let failed = format!("{} {check} checks failed in a row", state.failed);
         let text = format!("{failed}: {text}");
         // Reasons are visible to all users, so omit the command and its output, which may contain passwords.
         let reason = match health.probe {

@@ -155,9 +155,9 @@ impl RequestFailure {
             RequestFailure::Denied => RegistryError::Denied { registry, image, user },
             RequestFailure::InvalidResponse(why) => RegistryError::Failed { registry, why: sanitize(why) },
             RequestFailure::Status { code, text } => {
-                let said =
-                    serde_json::from_str::<ErrorBody>(&text).map(|said| said.errors).unwrap_or_default();
-                match (code, said.first().map(|error| error.code.as_str())) {
+                let errors =
+                    serde_json::from_str::<ErrorBody>(&text).map(|body| body.errors).unwrap_or_default();
+                match (code, errors.first().map(|error| error.code.as_str())) {
                     (401, _) | (403, None) | (_, Some("UNAUTHORIZED" | "DENIED")) => {
                         RegistryError::Denied { registry, image, user }
                     }
@@ -168,7 +168,7 @@ impl RequestFailure {
                         why: sanitize(format!("HTTP status {code} {text}")),
                     },
                     (_, Some(_)) => {
-                        let texts: Vec<&str> = said.iter().map(|error| error.message.as_str()).collect();
+                        let texts: Vec<&str> = errors.iter().map(|error| error.message.as_str()).collect();
                         RegistryError::Failed { registry, why: sanitize(texts.join("; ")) }
                     }
                 }

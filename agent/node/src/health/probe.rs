@@ -197,19 +197,19 @@ impl Command {
             Err(why) => return Attempt::new(false, format!("`{shown}` was not run: {why}")),
         };
         let line = last_line(&String::from_utf8_lossy(&output.text));
-        let said = if line.is_empty() { String::new() } else { format!(": {line}") };
+        let output_suffix = if line.is_empty() { String::new() } else { format!(": {line}") };
         match output.status {
             None => {
-                let text = format!("`{shown}` did not end within {timeout_ms} ms{said}");
+                let text = format!("`{shown}` did not end within {timeout_ms} ms{output_suffix}");
                 Attempt { ok: false, timed_out: true, has_no_path: false, text }
             }
             Some(status) => match (status.code, status.signal) {
                 (Some(code), _) => {
-                    Attempt::new(code == 0, format!("`{shown}` exited with code {code}{said}"))
+                    Attempt::new(code == 0, format!("`{shown}` exited with code {code}{output_suffix}"))
                 }
                 (None, signal) => Attempt::new(
                     false,
-                    format!("`{shown}` was killed by signal {}{said}", signal.unwrap_or_default()),
+                    format!("`{shown}` was killed by signal {}{output_suffix}", signal.unwrap_or_default()),
                 ),
             },
         }

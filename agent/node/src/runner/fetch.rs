@@ -122,7 +122,7 @@ impl Watched {
         name: &str,
         phase: &mut watch::Receiver<FetchPhase>,
     ) -> Result<Fetched, Failure> {
-        let mut said = RunEvent::Phase(String::new());
+        let mut last_reported = RunEvent::Phase(String::new());
         let mut attempts = Attempts::default();
         loop {
             let now = attempts.phase_to_show(phase.borrow_and_update().clone());
@@ -136,9 +136,9 @@ impl Watched {
                 FetchPhase::Fetching(moving) => RunEvent::Phase(format!("fetching {name}{moving}")),
                 FetchPhase::Waiting(error) => RunEvent::StartBlocked(failed_pull(images, name, &error)),
             };
-            if event != said {
+            if event != last_reported {
                 self.tell(event.clone());
-                said = event;
+                last_reported = event;
                 // Until the next report, only the end of the fetch is relevant.
                 let ended =
                     phase.wait_for(|phase| matches!(phase, FetchPhase::Done(_) | FetchPhase::Failed(_)));

@@ -108,8 +108,8 @@ impl Watched {
         let limited = !start.spec.container.io.is_unlimited();
         let init_processes = prepare::has_init_processes(&start.spec.container);
         let (bundle, channel, wired) = prepare::spawn(&self.containers, start, files, shares).await?;
-        let said = tokio::select! {
-            said = announcement(channel.into()) => said,
+        let message = tokio::select! {
+            message = announcement(channel.into()) => message,
             // The shim is blocked in a mount. Removing the failed run kills it.
             why = nfs::next_outage(&servers) => return Err(transient(why)),
         };
@@ -120,7 +120,7 @@ impl Watched {
             drop(wired.namespace);
             spawn_blocking(move || containers.wire_ahead());
         }
-        let state = match container::parse_announcement(bundle.dir(), &said).map_err(transient)? {
+        let state = match container::parse_announcement(bundle.dir(), &message).map_err(transient)? {
             Announcement::Started(state) => state,
             Announcement::Failed(failure) => return Err(shim_failure(failure)),
         };
@@ -308,12 +308,12 @@ async fn report_failed_hook(node: NodeHandle, run: RunId, init: Process) {
 
 /// Reads the shim's announcement until the shim closes the pipe.
 async fn announcement(pipe: OwnedFd) -> Vec<u8> {
-    let mut said = Vec::new();
+    let mut message = Vec::new();
     if let Ok(pipe) = pipe::Receiver::from_owned_fd(pipe) {
         // A read error is not handled here: an incomplete announcement is reported when it is parsed.
-        let _ = pipe.take(64 << 10).read_to_end(&mut said).await;
+        let _ = pipe.take(64 << 10).read_to_end(&mut message).await;
     }
-    said
+    message
 }
 
 /// Returns when the process of `pidfd` has ended. It must not return earlier, because a running container

@@ -111,7 +111,7 @@ async fn wait_until_empty(
 ) -> Result<usize, Stopped> {
     let begun = Instant::now();
     let mut most = 0;
-    let mut said = None;
+    let mut last_reported = None;
     let mut moved = begun;
     loop {
         let held = |report: &model::task::Report| report.state.holds_resources();
@@ -119,7 +119,7 @@ async fn wait_until_empty(
         let left = count.await.unwrap_or(0);
         most = most.max(left);
         let stuck = moved.elapsed() >= NO_PROGRESS_TIMEOUT;
-        if said.replace(left) != Some(left) || stuck {
+        if last_reported.replace(left) != Some(left) || stuck {
             moved = Instant::now();
             let done = most.saturating_sub(left) as u64;
             let total = most as u64;
@@ -145,16 +145,16 @@ async fn wait_for_mirrors(cell: &Cell, has_deadline: bool, out: &mut Out) -> Res
     let is_needed =
         |mirror: &ledger::Mirror| mirror.pair.primary == cell.me() && !(has_deadline && mirror.pair.in_sync);
     let mut total = 0;
-    let mut said = None;
-    let mut said_at = Instant::now();
+    let mut last_reported = None;
+    let mut reported_at = Instant::now();
     loop {
         let left = cell.state().volumes.mirrors().filter(|(_, mirror)| is_needed(mirror)).count() as u64;
         if left == 0 {
             return Ok(());
         }
         total = left.max(total);
-        if said.replace(left) != Some(left) || said_at.elapsed() >= NO_PROGRESS_TIMEOUT {
-            said_at = Instant::now();
+        if last_reported.replace(left) != Some(left) || reported_at.elapsed() >= NO_PROGRESS_TIMEOUT {
+            reported_at = Instant::now();
             let what = "mirrored volumes are handed over; `covey node ls` says what the others wait for";
             out.progress(what, total - left, total).await?;
         }

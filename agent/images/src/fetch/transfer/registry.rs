@@ -82,8 +82,8 @@ impl Transfer<'_> {
         claim: &PullClaim,
         size: u64,
     ) -> Result<TransferEnd, content::Error> {
-        if let Some(said) = from.size.filter(|said| *said != size) {
-            return Ok(TransferEnd::Invalid(format!("has {said} bytes under that digest")));
+        if let Some(announced) = from.size.filter(|announced| *announced != size) {
+            return Ok(TransferEnd::Invalid(format!("has {announced} bytes under that digest")));
         }
         let mut blob = self.take_incoming(size)?;
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);

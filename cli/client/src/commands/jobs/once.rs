@@ -323,7 +323,7 @@ fn exit_code(task: &Task, out: &Output) -> Result<u8, Failure> {
 /// # Errors
 /// Fails if no node can run the task unless something changes.
 async fn until_started(task: &TaskName, session: &Session) -> Result<(), Failure> {
-    let mut said = BTreeSet::new();
+    let mut printed = BTreeSet::new();
     loop {
         sleep(START_INTERVAL).await;
         let call = calls::ShowJob { job: task.job.clone() };
@@ -350,7 +350,7 @@ async fn until_started(task: &TaskName, session: &Session) -> Result<(), Failure
                 "`--set KEY=VALUE` changes what it needs, for example --set task.memory=64MiB".to_owned();
             return Err(Failure::Unsettled { message, hint });
         }
-        if said.insert(reason.clone()) {
+        if printed.insert(reason.clone()) {
             say!("covey: waiting: {reason}");
         }
     }
