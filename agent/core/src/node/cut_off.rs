@@ -45,6 +45,7 @@ impl NodeCore {
     /// removed.
     pub(crate) fn keep_for_placer(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
+        debug_assert!(task.run.is_none(), "a task that was given up counts as failed only after its run");
         if task.is_batch() {
             // Any other cause would count as a permanent failure of the batch task.
             let cause = Cause::Stopped;

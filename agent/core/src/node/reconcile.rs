@@ -87,6 +87,7 @@ impl NodeCore {
     fn end_run(&mut self, copy: CopyId) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&copy) else { return };
+        debug_assert!(task.goal != Goal::Run, "a run is signalled only if its task must stop or restart");
         let grace_ms = task.grace_ms();
         let Some(run) = task.run.as_mut() else { return };
         let number = run.number;
@@ -165,6 +166,7 @@ impl NodeCore {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let outcome = task.last_outcome();
         let Some(run) = task.run.as_mut() else { return };
+        debug_assert_eq!(run.stage, Stage::Ended { removing: false }, "a run is removed once, after its end");
         run.stage = Stage::Ended { removing: true };
         self.out.push(Action::Remove { run: copy.run(run.number), outcome });
     }
@@ -178,6 +180,9 @@ impl NodeCore {
             return self.give_up(copy, DISK_FAILED_REASON.to_owned());
         }
         let Some(task) = self.tasks.get(&copy) else { return };
+        debug_assert!(task.run.is_none(), "a task has at most one run");
+        debug_assert!(task.record.outcome.is_none(), "a task that has ended never starts again");
+        debug_assert!(task.writing.is_none(), "no run starts while the task's record is being written");
         if self.now.mono_ms < task.not_before || self.waits_for_capacity(copy) {
             return;
         }

@@ -132,6 +132,7 @@ impl NodeCore {
         self.update_task_list();
         self.send_all_profiles();
         let Some(Opening { hello, nonce, .. }) = self.opening.take() else { return };
+        debug_assert_eq!(hello.activation, self.promise, "a session opens only with the promised placer");
         let id = SessionId { placer: hello.nonce, agent: nonce };
         self.out.push(Action::Welcome(Welcome::Open { session: id, epoch: self.config.epoch }));
         self.session = Some(Session {
