@@ -158,6 +158,10 @@ impl<D: Disk> Secondary<D> {
             return Err(Rejection::Invalid);
         }
         self.prepare_change()?;
+        debug_assert!(
+            self.phase == Phase::Following || !self.stored.consistent,
+            "a copy is marked as inconsistent before a resync changes it"
+        );
         Ok(self.access(|disk| disk.write(offset, data))?)
     }
 
@@ -192,6 +196,7 @@ impl<D: Disk> Secondary<D> {
     }
 
     fn store(&mut self, stored: Stored) -> Result<(), DiskError> {
+        debug_assert!(stored.epoch >= self.stored.epoch, "the epoch of a copy never goes down");
         if stored != self.stored {
             self.disk.store(&stored)?;
             self.stored = stored;

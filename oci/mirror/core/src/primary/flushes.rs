@@ -77,6 +77,14 @@ impl<D: Disk> Primary<D> {
 
     pub(super) fn advance_flushes(&mut self) -> Result<(), DiskError> {
         let newest = self.flushes.newest;
+        debug_assert!(
+            self.flushes.local.finished <= self.flushes.local.started,
+            "a sync ends after its start"
+        );
+        debug_assert!(
+            self.flushes.remote.finished <= newest,
+            "the secondary confirms only requested flushes"
+        );
         if self.phase() == Some(Phase::Live)
             && self.flushes.remote.started < newest
             && self.count_awaited(|awaited| matches!(awaited, Awaited::Flush { .. })) < MAX_FLUSHES_IN_FLIGHT
@@ -91,6 +99,7 @@ impl<D: Disk> Primary<D> {
         let remote = if self.waits_for_secondary() { self.flushes.remote.finished } else { newest };
         let finished = remote.min(self.flushes.local.finished);
         while let Some(flush) = self.flushes.waiting.pop_front_if(|flush| flush.number <= finished) {
+            debug_assert!(flush.position <= self.progress.reached, "only completed writes are acknowledged");
             self.progress.acknowledged = flush.position;
             self.actions.push_back(Action::FlushDone(flush.id));
         }

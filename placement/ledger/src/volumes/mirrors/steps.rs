@@ -70,6 +70,9 @@ impl Ledger {
                 self.check_pair_change(key, &mirror, change)?;
                 let pair = mirror.pair.changed(revision, change);
                 let pair = pair.ok_or_else(|| copies_changed(key))?;
+                debug_assert!(pair.revision > revision, "each change of a pair has a new revision");
+                debug_assert!(!pair.in_sync || pair.secondary.is_some(), "only a secondary can be in sync");
+                debug_assert!(!(pair.in_sync && pair.in_doubt), "a pair in doubt is never in sync");
                 match change {
                     PairChange::Begin(from) if from < mirror.acknowledged => return Ok(UNCHANGED),
                     PairChange::Begin(from) => mirror.history.begin(pair.epoch, from),
