@@ -222,11 +222,7 @@ async fn ask(backups: &Backups, node: NodeId, request: BackupRequest) -> Result<
         AskError::Refused { refusal, .. } => refusal,
         error => {
             let message = format!("cannot query {}: {}", backups.cell.name(node), error.without_node_name());
-            Refusal::new(
-                ErrorCode::Unreachable,
-                message,
-                Some("`covey node ls` shows whether it is alive, and its version"),
-            )
+            Refusal::unreachable(message, "`covey node ls` shows whether it is alive, and its version")
         }
     };
     let silent = |_| AskError::Silent { node, after: SILENCE_TIMEOUT };

@@ -13,7 +13,7 @@ use agent_member::{
     settings::Http,
 };
 use host::private_files::{self, Flush};
-use model::error::{ErrorCode, Refusal};
+use model::error::Refusal;
 use tokio::net::TcpListener;
 use web::{Keys, Tls};
 
@@ -100,8 +100,7 @@ fn open_at(
     let path = dir.join(dir::HTTP_KEYS);
     let stored =
         dir::quarantine::read_json(dir.path(), &path, "the keys of the HTTP API")?.unwrap_or_default();
-    let failed =
-        |why| Refusal::new(ErrorCode::Failed, why, Some("free some space on the node's disk, and try again"));
+    let failed = |why| Refusal::failed(why).with_hint("free some space on the node's disk, and try again");
     let keys = Keys::new(stored, Box::new(move |keys| dir::write_json(&path, keys).map_err(failed)))
         .with_clock(|| host::clock::now().wall_ms);
     Ok((Site { address, keys: Arc::new(keys) }, Port { listener: TcpListener::from_std(listener)?, tls }))

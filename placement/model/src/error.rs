@@ -129,6 +129,11 @@ impl Refusal {
         Refusal::new(ErrorCode::OverQuota, message, Some(hint))
     }
 
+    /// Creates a refusal with [`ErrorCode::Unreachable`].
+    pub fn unreachable(message: impl fmt::Display, hint: &str) -> Self {
+        Refusal::new(ErrorCode::Unreachable, message, Some(hint))
+    }
+
     /// Creates a refusal with [`ErrorCode::Invalid`].
     pub fn invalid(message: impl fmt::Display) -> Self {
         Refusal::new(ErrorCode::Invalid, message, None)

@@ -81,10 +81,9 @@ pub(super) async fn current_holder(backups: &Backups, volume_key: &VolumeKey) ->
                 "the volumes of {job}/{index} are on {}, which is gone",
                 backups.cell.name(holder.node)
             );
-            Err(Refusal::new(
-                ErrorCode::Unreachable,
+            Err(Refusal::unreachable(
                 message,
-                Some("`covey volume restore` puts their last backup on another node"),
+                "`covey volume restore` puts their last backup on another node",
             ))
         }
         None => {

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use agent_member::cell::Cell;
 use api::documents::node::Invited;
-use model::error::{ErrorCode, Refusal};
+use model::error::Refusal;
 use tokio::{
     net::lookup_host,
     time::{Instant, sleep},
@@ -36,8 +36,7 @@ pub(super) async fn invite(cell: &Cell, address: &str, out: &mut Out) -> Result<
 /// IPv4 addresses come first, because the new node advertises the invited address and more machines have IPv4.
 async fn resolve(address: &str) -> Result<Vec<SocketAddr>, Refusal> {
     let found = lookup_host(address).await;
-    let found = found
-        .map_err(|why| Refusal::new(ErrorCode::Invalid, format!("cannot resolve {address}: {why}"), None))?;
+    let found = found.map_err(|why| Refusal::invalid(format!("cannot resolve {address}: {why}")))?;
     let mut candidates: Vec<SocketAddr> = found.collect();
     candidates.sort_by_key(SocketAddr::is_ipv6);
     Ok(candidates)
@@ -53,7 +52,7 @@ fn send(cell: &Cell, candidates: &[SocketAddr]) -> Result<SocketAddr, Refusal> {
         }
     }
     let hint = "check the address, and this node's routes, firewall and `listen` setting";
-    Err(Refusal::new(ErrorCode::Failed, message, Some(hint)))
+    Err(Refusal::failed(message).with_hint(hint))
 }
 
 /// The live member at this address, once this node's ledger knows its name.
@@ -75,5 +74,5 @@ fn not_joined(to: SocketAddr) -> Refusal {
         "run `covey join --wait --token TOKEN` there. If it reports no invitation, open UDP {port} on that machine, or \
          forward the port on its router. If the port is open, a network in between blocks UDP"
     );
-    Refusal::new(ErrorCode::Failed, message, Some(&hint))
+    Refusal::failed(message).with_hint(&hint)
 }

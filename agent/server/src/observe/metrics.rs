@@ -72,11 +72,7 @@ pub(crate) async fn task_metrics(
         Err(error) => error.without_node_name(),
     };
     let message = format!("the task is on {}, and {why}", cx.cell.name(node));
-    Err(Refusal::new(
-        ErrorCode::Unreachable,
-        message,
-        Some("`covey node ls` shows its state and its version"),
-    ))
+    Err(Refusal::unreachable(message, "`covey node ls` shows its state and its version"))
 }
 
 /// Renders a page for Prometheus. `token` is `None` for root on the local socket.

@@ -5,10 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use agent_core::{event::Event, record::CopyId};
 use api::documents::change::StoppedHere;
-use model::{
-    error::{ErrorCode, Refusal},
-    ids::JobKey,
-};
+use model::{error::Refusal, ids::JobKey};
 use tokio::time::{Instant, sleep};
 
 use super::Tasks;
@@ -62,7 +59,5 @@ pub(crate) async fn stop(
 async fn unfinished_copies(tasks: &Tasks, job: &JobKey, index: Option<u32>) -> Result<Vec<CopyId>, Refusal> {
     let job = job.clone();
     let copies = tasks.node.read(move |core| core.open_copies(&job, index)).await;
-    copies.ok_or_else(|| {
-        Refusal::new(ErrorCode::Failed, "the agent is shutting down", Some("repeat the command"))
-    })
+    copies.ok_or_else(|| Refusal::failed("the agent is shutting down").with_hint("repeat the command"))
 }

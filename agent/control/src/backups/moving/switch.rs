@@ -9,7 +9,7 @@ use api::{EventRecord, calls};
 use host::clock;
 use ledger::Ledger;
 use model::{
-    error::{ErrorCode, Refusal},
+    error::Refusal,
     ids::{Generation, NodeId, Principal},
     volume::VolumeKey,
 };
@@ -169,18 +169,14 @@ pub(super) fn refusal(
         Ending::SetAside => {
             let message =
                 format!("the cell lost contact with {source} during the move and set its volumes aside");
-            Refusal::new(ErrorCode::Unreachable, message, Some("`covey volume ls` shows where the data is"))
+            Refusal::unreachable(message, "`covey volume ls` shows where the data is")
         }
         Ending::TargetLost(why) => {
             let message = format!(
                 "the new node has a complete copy, but has failed while it took over the task: {why}; \
                  {source} keeps the volumes as they were when the task stopped"
             );
-            Refusal::new(
-                ErrorCode::Unreachable,
-                message,
-                Some(&format!("`covey why {job}` shows where the task is")),
-            )
+            Refusal::unreachable(message, &format!("`covey why {job}` shows where the task is"))
         }
         Ending::Stayed { was_not_placed, not_restarted } => {
             let why = match copy_error {

@@ -11,7 +11,7 @@ use api::backups::Upload;
 use backup::transfer::{COPY_DIR, Flushed, Pass, RECEIVE_SUBCOMMAND, SEND_SUBCOMMAND};
 use gossip::{frame, transport::Stream};
 use model::{
-    error::{ErrorCode, Refusal},
+    error::Refusal,
     ids::{Generation, NodeId},
     volume::VolumeKey,
 };
@@ -103,11 +103,7 @@ pub(super) async fn wait_until_gone(cell: &Cell, node: NodeId) -> Refusal {
 
 fn connection_lost(cell: &Cell, node: NodeId, why: impl std::fmt::Display) -> Refusal {
     let message = format!("the connection to {} was lost during the copy: {why}", cell.name(node));
-    Refusal::new(
-        ErrorCode::Unreachable,
-        message,
-        Some("repeat the command when `covey node ls` shows that the node is alive"),
-    )
+    Refusal::unreachable(message, "repeat the command when `covey node ls` shows that the node is alive")
 }
 
 /// The source's side of a transfer. It must be ended with [`Transfer::end`].

@@ -6,10 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use agent_member::cell::Cell;
 use history::{History, MAX_BATCH_SUMS};
 use host::clock;
-use model::{
-    error::{ErrorCode, Refusal},
-    ids::NodeId,
-};
+use model::{error::Refusal, ids::NodeId};
 use tokio::time::{Instant, sleep};
 use wire::{
     observe::sql::DailySum,
@@ -101,8 +98,6 @@ pub async fn store(
         true => history.store_sums(sums).await,
         false => Err(history::Error::Refused("a node that is alive sends its sums itself")),
     };
-    stored.map_err(|error| {
-        Refusal::new(ErrorCode::Invalid, format!("cannot store daily sums: {error}"), None)
-    })?;
+    stored.map_err(|error| Refusal::invalid(format!("cannot store daily sums: {error}")))?;
     Ok(PeerResponse::Done)
 }

@@ -19,10 +19,7 @@ use api::{
 };
 use artifacts::binary::inspect;
 use ledger::Release;
-use model::{
-    error::{ErrorCode, Refusal},
-    version::is_older,
-};
+use model::{error::Refusal, version::is_older};
 use serde_json::Value;
 
 use crate::{
@@ -78,7 +75,7 @@ async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
             let message =
                 format!("this program is covey {}, and a newer version runs on {newer}", release.version);
             let hint = "name the binary: covey cell upgrade BINARY; `covey cell upgrade --status` shows the last upgrade";
-            return Err(Refusal::new(ErrorCode::Conflict, message, Some(hint)).into());
+            return Err(Refusal::conflict(message, hint).into());
         }
     }
     let plan = session.ask(change(UpgradeCall::Plan(release.clone()))).await?;
@@ -114,8 +111,7 @@ fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
     let mut release =
         Release { version: String::new(), level: 0, binaries: Vec::new(), signatures: BTreeMap::new() };
     for path in paths {
-        let refuse =
-            |why: String| Refusal::new(ErrorCode::Invalid, format_args!("{} {why}", path.display()), None);
+        let refuse = |why: String| Refusal::invalid(format_args!("{} {why}", path.display()));
         let found = inspect(path).map_err(|why| refuse(why.to_string()))?;
         let binary = found.binary;
         let hex = |digest: &str| digest.trim_start_matches("sha256:").to_lowercase();
@@ -154,7 +150,7 @@ fn read_signature(binary: &Path) -> Result<Option<String>, Refusal> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => error.to_string(),
     };
-    Err(Refusal::new(ErrorCode::Invalid, format!("cannot read {}: {why}", path.display()), None))
+    Err(Refusal::invalid(format!("cannot read {}: {why}", path.display())))
 }
 
 /// Waits for the upgrade `id` to end, and returns its final state.

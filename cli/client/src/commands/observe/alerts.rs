@@ -1,7 +1,7 @@
 //! `covey cell alert` and `covey task metrics`.
 
 use api::{Call, calls, observe::monitoring::TaskMetrics};
-use model::error::{ErrorCode, Refusal};
+use model::error::Refusal;
 
 use crate::{
     args::observe::alerts::{Alert, Metrics},
@@ -31,11 +31,9 @@ pub(crate) async fn metrics(args: Metrics, session: &Session) -> Result<(), Fail
     match document::read::<TaskMetrics>(&answer)? {
         TaskMetrics { enabled: false, .. } => {
             let hint = "add this below its [task]: metrics = { http = \"/metrics\", port = \"http\" }";
-            Err(Refusal::new(ErrorCode::NotFound, "its job has no metrics", Some(hint)).into())
+            Err(Refusal::not_found("its job has no metrics", hint).into())
         }
-        TaskMetrics { error: Some(why), items, .. } if items.is_empty() => {
-            Err(Refusal::new(ErrorCode::Failed, why, None).into())
-        }
+        TaskMetrics { error: Some(why), items, .. } if items.is_empty() => Err(Refusal::failed(why).into()),
         _ => session.out.print(&answer, output::metrics),
     }
 }

@@ -10,10 +10,7 @@ use api::{
     calls,
     documents::mirrors::{MirrorState, VolumesVerified},
 };
-use model::{
-    error::{ErrorCode, Refusal},
-    ids::NodeId,
-};
+use model::{error::Refusal, ids::NodeId};
 use tokio::time::sleep;
 use wire::{
     mirrors::{MirrorRequest, MirrorResponse, Verification},
@@ -82,11 +79,7 @@ async fn ask(
         Err(AskError::Refused { refusal, .. }) => Err(refusal),
         Err(error) => {
             let message = format!("cannot query {}: {}", cx.cell.name(primary), error.without_node_name());
-            Err(Refusal::new(
-                ErrorCode::Unreachable,
-                message,
-                Some("`covey node ls` shows whether it is alive"),
-            ))
+            Err(Refusal::unreachable(message, "`covey node ls` shows whether it is alive"))
         }
     }
 }

@@ -6,7 +6,7 @@ use api::{
     calls,
     observe::traffic::{AccessEntry, MAX_ACCESS_ENTRIES},
 };
-use model::error::{ErrorCode, Refusal};
+use model::error::Refusal;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -25,9 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn print(args: &args::Logs, resolved: &Resolved, session: &Session) -> Result<(), Failure> {
     let Some(Target { job, index: None }) = resolved.single().cloned() else {
         let hint = "name the job that has the domain: `covey logs --access JOB`";
-        return Err(
-            Refusal::new(ErrorCode::Invalid, "an access log belongs to one whole job", Some(hint)).into()
-        );
+        return Err(Refusal::invalid("an access log belongs to one whole job").with_hint(hint).into());
     };
     let since_ms = args.since.as_ref().map(|since| since.0);
     let mut call = calls::ReadAccessLog { job, tail: args.tail, since_ms, after: None };
