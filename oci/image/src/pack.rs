@@ -19,6 +19,19 @@ const MAX_BYTES: u64 = 1 << 30;
 const MAX_FILES: usize = 100_000;
 const HEADER_BYTES: u64 = 512;
 
+/// Turns `./a/../b` into `b`. The result is only for comparing the names in an archive, and must never be opened.
+pub fn normalize_path(path: &str) -> String {
+    let mut names = Vec::new();
+    for name in path.split('/') {
+        match name {
+            "" | "." => {}
+            ".." => drop(names.pop()),
+            name => names.push(name),
+        }
+    }
+    names.join("/")
+}
+
 /// A file to pack.
 #[derive(Clone)]
 struct Entry {

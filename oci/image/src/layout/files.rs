@@ -19,6 +19,7 @@ use crate::{
     digest::Digest,
     documents::{Descriptor, MAX_DOCUMENT_BYTES, blob_name},
     layers::{Archive, Decompressed, Kind, Limits, is_compressed},
+    pack::normalize_path,
 };
 
 /// Maximum number of files in an archive. An image has a few per layer.
@@ -249,19 +250,6 @@ fn members(path: &Path, file: &File) -> Result<BTreeMap<String, Member>, Error> 
         };
         members.insert(name, member);
     }
-}
-
-/// Normalise a path: `./a/../b` becomes `b`. These names are only compared with those in the archive, never opened.
-fn normalize_path(path: &str) -> String {
-    let mut names = Vec::new();
-    for name in path.split('/') {
-        match name {
-            "" | "." => {}
-            ".." => drop(names.pop()),
-            name => names.push(name),
-        }
-    }
-    names.join("/")
 }
 
 /// Skips by seeking instead of reading. The reader's limit is the rest of the file.

@@ -10,7 +10,7 @@ use std::{
 
 use api::documents::images::ArchiveFile;
 use flate2::read::MultiGzDecoder;
-use oci_image::digest::Hasher;
+use oci_image::{digest::Hasher, pack::normalize_path};
 use serde_json::Value;
 use tar::EntryType;
 
@@ -87,7 +87,7 @@ impl Archive {
         for entry in tar.entries()? {
             // The library's message would quote binary data.
             let entry = entry.map_err(|_| io::Error::other("it is not a valid .tar or .tar.gz file"))?;
-            let path = normalize(&String::from_utf8_lossy(&entry.path_bytes()));
+            let path = normalize_path(&String::from_utf8_lossy(&entry.path_bytes()));
             let target = String::from_utf8_lossy(&entry.link_name_bytes().unwrap_or_default()).into_owned();
             let kind = entry.header().entry_type();
             match kind {
@@ -102,10 +102,10 @@ impl Archive {
                 }
                 // Docker and Podman write links for repeated layers.
                 EntryType::Symlink => {
-                    links.insert(path.clone(), normalize(&format!("{path}/../{target}")));
+                    links.insert(path.clone(), normalize_path(&format!("{path}/../{target}")));
                 }
                 EntryType::Link => {
-                    links.insert(path, normalize(&target));
+                    links.insert(path, normalize_path(&target));
                 }
                 _ => {}
             }
@@ -209,19 +209,6 @@ fn check_count(files: usize) -> io::Result<()> {
         return Err(io::Error::other(format!("it has too many files (limit {})", ArchiveFile::MAX_COUNT)));
     }
     Ok(())
-}
-
-/// Turns `./a/../b` into `b`.
-fn normalize(path: &str) -> String {
-    let mut names = Vec::new();
-    for name in path.split('/') {
-        match name {
-            "" | "." => {}
-            ".." => names.truncate(names.len().saturating_sub(1)),
-            name => names.push(name),
-        }
-    }
-    names.join("/")
 }
 
 #[cfg(test)]
