@@ -9,9 +9,9 @@ use std::{
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use netlink_sys::protocols::NETLINK_NETFILTER;
+use sys::os::tolerate;
 
 use crate::{
-    error::tolerate,
     netlink::{Raw, Socket, add_attribute, attribute},
     settings::CHECK_MARK,
 };

@@ -109,11 +109,3 @@ impl Error {
         move |source| Error::Step { step, source }
     }
 }
-
-/// Turns the error with this number into `None`.
-pub(crate) fn tolerate<T>(errno: i32, result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.raw_os_error() == Some(errno) => Ok(None),
-        other => other.map(Some),
-    }
-}

@@ -21,10 +21,11 @@ use netlink_packet_route::{
     neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState},
     route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType},
 };
+use sys::os::tolerate;
 
 use self::namespace::Namespace;
 use crate::{
-    error::{Error, Feature, tolerate},
+    error::{Error, Feature},
     netlink::{Raw, Socket, add_attribute, attribute},
     settings::gateway,
 };

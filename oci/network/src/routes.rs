@@ -11,9 +11,10 @@ use netlink_packet_route::{
     address::{AddressAttribute, AddressMessage},
     route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteScope, RouteType},
 };
+use sys::os::tolerate;
 
 use crate::{
-    error::{Error, tolerate},
+    error::Error,
     host_socket,
     links::{self, CHANGE, LOOPBACK, MTU, NEW, REPLACE, ROUTE_PROTOCOL},
     netlink::Socket,

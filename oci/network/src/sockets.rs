@@ -10,11 +10,9 @@ use std::{
 };
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
+use sys::os::tolerate;
 
-use crate::{
-    error::tolerate,
-    netlink::{Raw, Socket},
-};
+use crate::netlink::{Raw, Socket};
 
 const FIND: u16 = 20;
 const DESTROY: u16 = 21;

@@ -10,10 +10,11 @@ use netlink_packet_route::{
     link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo},
     route::{RouteAddress, RouteAttribute, RouteMessage},
 };
+use sys::os::tolerate;
 
 use super::{CHANGE, MTU, NEW, REPLACE, existing_index, index, link, prefix, route};
 use crate::{
-    error::{Error, Feature, tolerate},
+    error::{Error, Feature},
     netlink::Socket,
     settings::gateway,
 };

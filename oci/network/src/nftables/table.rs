@@ -19,6 +19,7 @@ use netlink_packet_netfilter::{
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
 use strum::VariantArray as _;
+use sys::os::tolerate;
 
 use super::{
     elements::{Change, Data, Elements, Key, Set},
@@ -26,7 +27,7 @@ use super::{
     rules::{BaseChain, Chain, Layout},
 };
 use crate::{
-    error::{Error, Feature, tolerate},
+    error::{Error, Feature},
     netlink::{Raw, Socket, add_attribute, attribute, attributes},
 };
 
