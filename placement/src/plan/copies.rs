@@ -6,7 +6,10 @@ use model::{
     task::{Report, State},
 };
 
-use super::directory::{Directory, Locations};
+use super::{
+    PlannedStop,
+    directory::{Directory, Locations},
+};
 use crate::{
     intent::{DesiredJob, Intent},
     view::{NodeStatus, NodeView, OpenOffer, View},
@@ -61,6 +64,12 @@ impl Copy<'_> {
 
     pub(super) fn has_ended(&self) -> bool {
         self.report.state.is_final()
+    }
+
+    /// An unconditional stop of this copy.
+    pub(super) fn planned_stop(&self, reason: String) -> PlannedStop {
+        let Report { key, generation, .. } = *self.report;
+        PlannedStop { node: self.id, key, generation, reason, if_down: false }
     }
 
     /// Whether the copy is running and healthy. Without health checks, it must have run for the job's

@@ -196,10 +196,7 @@ fn end(key: TaskKey, here: &KeyCopies<'_>, why: &str, plan: &mut Plan) {
 fn stop(copy: &Copy<'_>, why: &str, plan: &mut Plan) {
     let newest = start_first::on_trial(copy).map_or(copy.report.generation, |next| next.generation);
     if copy.is_connected() && !copy.node.is_stopping(copy.report.key, newest) {
-        let node = copy.id;
-        let key = copy.report.key;
-        let generation = newest;
-        plan.stops.push(PlannedStop { node, key, generation, reason: why.to_string(), if_down: false });
+        plan.stops.push(PlannedStop { generation: newest, ..copy.planned_stop(why.to_string()) });
     }
 }
 

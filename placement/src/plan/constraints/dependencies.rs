@@ -68,13 +68,7 @@ pub(in crate::plan) fn make_room(jobs: &mut [JobProgress<'_>], plan: &mut Plan) 
             };
             if let Some(job) = unplaced(now.cell, now.wanted, key.index).find(lacks_room) {
                 let reason = format!("it makes room for {}, on which it depends", job.key.name);
-                plan.stops.push(PlannedStop {
-                    node: copy.id,
-                    key,
-                    generation: copy.report.generation,
-                    reason,
-                    if_down: true,
-                });
+                plan.stops.push(PlannedStop { if_down: true, ..copy.planned_stop(reason) });
             }
         }
     }

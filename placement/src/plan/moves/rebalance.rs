@@ -10,7 +10,7 @@ use model::job::{Job, Kind, eligibility::satisfies};
 use crate::{
     intent::DesiredJob,
     plan::{
-        Plan, PlannedStop,
+        Plan,
         budgets::Budgets,
         copies::{Cell, Copy},
         disruption::{DownCause, Purpose},
@@ -81,12 +81,10 @@ fn improve(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &m
         moves += 1;
         request.take(&place, now, nodes);
         budgets.charge(copy.node, copy.report);
-        let key = copy.report.key;
-        let generation = copy.report.generation;
         let to = &nodes.table.rows[place.row];
         let reason = format!("rebalanced to {} to restore the spread of {}", to.name, wanted.key.name);
-        plan.destinations.push((key, to.id));
-        plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down: false });
+        plan.destinations.push((copy.report.key, to.id));
+        plan.stops.push(copy.planned_stop(reason));
     }
     moves > 0
 }
@@ -125,13 +123,7 @@ pub(super) fn try_move(
     now.down.add(key.index, DownCause::Ordered);
     plan.destinations.push((key, to.id));
     let reason = format!("it moves to {}, since {cause}", to.name);
-    plan.stops.push(PlannedStop {
-        node: copy.id,
-        key,
-        generation: copy.report.generation,
-        reason,
-        if_down: false,
-    });
+    plan.stops.push(copy.planned_stop(reason));
     true
 }
 

@@ -8,7 +8,7 @@ use model::job::Kind;
 use crate::{
     intent::DesiredJob,
     plan::{
-        Plan, PlannedStop,
+        Plan,
         copies::Copy,
         settle::JobProgress,
         updates::replace::{Target, reserve_for_successor},
@@ -34,13 +34,8 @@ pub(crate) fn evacuate(now: &mut JobProgress<'_>, nodes: &mut Nodes, plan: &mut 
     for copy in copies.iter().filter(|copy| copy.is_connected()) {
         // The copy's own node is not available, so the place is on another one.
         if reserve_for_successor(now, copy, Target::HereFirst, nodes).is_ok() {
-            plan.stops.push(PlannedStop {
-                node: copy.id,
-                key: copy.report.key,
-                generation: copy.report.generation,
-                reason: format!("{} is shutting down: the task moves to another node", copy.node.name),
-                if_down: false,
-            });
+            let reason = format!("{} is shutting down: the task moves to another node", copy.node.name);
+            plan.stops.push(copy.planned_stop(reason));
         }
     }
 }

@@ -60,18 +60,15 @@ pub(crate) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
         }
         // These copies are not healthy anyway, so the limit does not apply.
         for copy in std::mem::take(&mut now.failing).iter().filter(may_leave) {
-            let key = copy.report.key;
-            let generation = copy.report.generation;
-            let if_down = true;
             match reserve_for_successor(now, copy, Target::Elsewhere, nodes) {
                 // The node would refuse the stop, and each refusal causes a new plan.
                 Ok(_) if copy.report.ready => {}
                 Ok(_) => {
                     let reason = node_avoidance::stop_reason(copy);
-                    plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down });
+                    plan.stops.push(PlannedStop { if_down: true, ..copy.planned_stop(reason) });
                 }
                 Err(obstacles) => {
-                    plan.blocked.insert(key, obstacles);
+                    plan.blocked.insert(copy.report.key, obstacles);
                 }
             }
         }
@@ -120,7 +117,7 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
     if is_overdue && handover.is_none() {
         now.down.add(key.index, DownCause::Ordered);
         let reason = format!("the deadline of the drain of {} has passed", copy.node.name);
-        return plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down: false });
+        return plan.stops.push(copy.planned_stop(reason));
     }
     plan.wake_ms = plan.wake_ms.into_iter().chain(copy.node.drain_deadline_ms.filter(|_| !is_overdue)).min();
     if !is_overdue && may_finish(now, copy) {
@@ -158,7 +155,7 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
                 true => format!("{} is being drained: it moves to another node", copy.node.name),
                 false => format!("replaced by version {}", wanted.version(key.index).number),
             };
-            plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down });
+            plan.stops.push(PlannedStop { if_down, ..copy.planned_stop(reason) });
         }
         Err(obstacles) => {
             plan.blocked.insert(key, obstacles);
