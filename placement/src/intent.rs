@@ -189,6 +189,12 @@ impl Intent {
         self.jobs.remove(job).inspect(|old| _ = self.by_uid.remove(&old.uid()))
     }
 
+    /// The jobs of one owner, in the order of their names.
+    pub(crate) fn jobs_of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = &'a DesiredJob> {
+        let first = JobKey { owner: owner.into(), name: String::new() };
+        self.jobs.range(first..).take_while(move |(key, _)| key.owner == owner).map(|(_, job)| &**job)
+    }
+
     /// Looks up a job by uid. An older or newer job with the same name does not match.
     pub fn by_uid(&self, uid: Uid) -> Option<&DesiredJob> {
         self.by_uid.get(&uid).and_then(|key| self.jobs.get(key)).map(|w| &**w)

@@ -143,6 +143,9 @@ pub struct Exit {
 }
 
 impl Exit {
+    /// The exit of a task that had no run.
+    pub const NOT_STARTED: Exit = Exit { code: None, signal: None, cause: Cause::Exited };
+
     /// Whether the process exited by itself with code 0.
     pub fn success(&self) -> bool {
         self.code == Some(0) && self.cause == Cause::Exited

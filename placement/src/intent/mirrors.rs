@@ -122,8 +122,7 @@ impl Ties {
                 || containers.any(|it| it.sidecar_of.is_some() || it.kept_volumes().next().is_some())
         };
         let mut ties = Ties::default();
-        let first = JobKey { owner: owner.into(), name: String::new() };
-        for (_, wanted) in intent.jobs.range(first..).take_while(|(key, _)| key.owner == owner) {
+        for wanted in intent.jobs_of(owner) {
             let is_past_run = wanted.record.run.is_some() && wanted.record.is_ended();
             if is_past_run || wanted.is_system() || !wanted.versions().any(has_ties) {
                 continue;

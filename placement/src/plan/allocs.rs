@@ -12,10 +12,7 @@ use std::{
 use model::{
     change::growth,
     ids::{Generation, JobKey, NodeId},
-    job::{
-        Job, Kind,
-        eligibility::{ROLE, WORKER},
-    },
+    job::{Job, Kind},
     obstacle::{Infeasible, Obstacle, shortage_text},
     resources::Resources,
     task::{Report, State},
@@ -197,7 +194,7 @@ fn ready_alloc<'a>(now: &JobProgress<'a>, job: &Job, index: u32) -> Result<Copy<
             && !alloc.node.is_named_as_victim(alloc.report)
     };
     match now.cell.newest(now.cell.directory.locations(&set.key), set.task(index)).filter(is_ready) {
-        Some(alloc) if alloc.node.label(ROLE) == Some(WORKER) && !job.allows_workers() => {
+        Some(alloc) if alloc.node.is_worker() && !job.allows_workers() => {
             Err(alloc_obstacle(format!("it needs a full node, and its alloc {} is on a worker", name())))
         }
         Some(alloc) if alloc.is_connected() => match now.wanted.unsupported_on(index, alloc.node) {

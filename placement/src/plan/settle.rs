@@ -485,8 +485,7 @@ fn end_others(key: TaskKey, here: &KeyCopies<'_>, stays: Option<Generation>, why
 fn complete(key: TaskKey, here: &KeyCopies<'_>, copy: &Copy<'_>, cell: Cell<'_>, plan: &mut Plan) {
     let alone = here.offers.is_empty() && here.copies.iter().all(|c| c.has_ended());
     if alone && cell.all_reported() && !cell.view.completing.contains(&key) {
-        let exit =
-            copy.report.exit.clone().unwrap_or(Exit { code: None, signal: None, cause: Cause::Exited });
+        let exit = copy.report.exit.clone().unwrap_or(Exit::NOT_STARTED);
         let success = copy.report.state == State::Succeeded;
         let restart_at = copy.report.restart_at;
         plan.complete.push(Completion { uid: key.uid, index: key.index, exit, success, restart_at });

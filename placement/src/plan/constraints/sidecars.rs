@@ -86,10 +86,7 @@ pub(in crate::plan) fn must_stop_first(cell: Cell<'_>, wanted: &DesiredJob, inde
     if main_job(wanted, index).is_some() {
         return true;
     }
-    let owner = &wanted.key.owner;
-    let first = JobKey { owner: owner.clone(), name: String::new() };
-    let of_owner = cell.intent.jobs.range(first..).take_while(|(key, _)| key.owner == *owner);
-    let mut tasks = of_owner.filter_map(|(_, job)| job.template(0));
+    let mut tasks = cell.intent.jobs_of(&wanted.key.owner).filter_map(|job| job.template(0));
     index == 0
         && tasks.any(|task| {
             task.container.sidecar_of.as_ref() == Some(&wanted.key.name)

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use model::{
-    ids::{JobKey, NodeId},
+    ids::NodeId,
     job::Kind,
     obstacle::{Infeasible, Obstacle},
 };
@@ -100,9 +100,7 @@ pub(in crate::plan) fn jobs_in_alloc_set<'a>(
     cell: Cell<'a>,
     set: &'a DesiredJob,
 ) -> impl Iterator<Item = &'a DesiredJob> {
-    let first = JobKey { owner: set.key.owner.clone(), name: Default::default() };
-    let of_owner = cell.intent.jobs.range(first..).take_while(|(key, _)| key.owner == set.key.owner);
-    of_owner.map(|(_, job)| &**job).filter(|wanted| {
+    cell.intent.jobs_of(&set.key.owner).filter(|wanted| {
         !wanted.record.is_ended()
             && wanted.job.as_ref().is_ok_and(|job| job.alloc.as_ref() == Some(&set.key.name))
     })

@@ -13,7 +13,7 @@ use model::{
     change::Change,
     job::{container::Network, quantity::format_duration},
     obstacle::{Infeasible, Obstacle},
-    task::{Cause, Exit, Report, STOPPING_PREFIX, State, gang::GangPhase},
+    task::{Exit, Report, STOPPING_PREFIX, State, gang::GangPhase},
     util::text::truncate,
 };
 
@@ -178,11 +178,7 @@ impl<'a> Gang<'a> {
             index: first.report.key.index,
             node: first.node.name.clone(),
             why: explanation(first.report),
-            exit: first.report.exit.clone().unwrap_or(Exit {
-                code: None,
-                signal: None,
-                cause: Cause::Exited,
-            }),
+            exit: first.report.exit.clone().unwrap_or(Exit::NOT_STARTED),
         })
     }
 

@@ -3,10 +3,7 @@
 
 use std::cmp::Reverse;
 
-use model::{
-    job::eligibility::{ROLE, WORKER},
-    obstacle::{Infeasible, Obstacle},
-};
+use model::obstacle::{Infeasible, Obstacle};
 
 use crate::{
     plan::{Plan, PlannedUpdate, allocs, settle::JobProgress},
@@ -50,8 +47,7 @@ pub(crate) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
         };
         let demand = table.demand(copy.report.band, &more);
         // A worker must not get the files of a version that is not for workers.
-        let is_barred = copy.node.label(ROLE) == Some(WORKER)
-            && wanted.job_of(index).is_ok_and(|job| !job.allows_workers());
+        let is_barred = copy.node.is_worker() && wanted.job_of(index).is_ok_and(|job| !job.allows_workers());
         if is_barred || table.shortage(row, &demand).is_some() {
             jobs[at].outdated.push(copy);
             continue;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use ledger::UpdateState;
 use model::{
-    job::{Job, Template, container::Source, expand::variables},
+    job::{Job, container::Source},
     obstacle::{Infeasible, Obstacle},
-    task::{State, Successor},
+    task::{State, Successor, TaskSpec},
 };
 
 use crate::{
@@ -52,7 +52,7 @@ pub(crate) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
     }
     let task = job.template(key.index);
     let chosen = settings.update.start_first;
-    let is_safe = chosen == Some(true) || chosen.is_none() && is_safe(job, task, key.index);
+    let is_safe = chosen == Some(true) || chosen.is_none() && is_safe(job, &spec, key.index);
     // Starting first gains nothing if the current copy is not serving.
     if !job.kind.is_service() || !is_safe || !copy.is_settled(false) || copy.node.is_being_emptied() {
         return Start::StopFirst;
@@ -89,18 +89,10 @@ pub(crate) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
 
 /// Whether two copies of the index can safely run at once, because the task uses nothing that must be
 /// exclusive.
-fn is_safe(job: &Job, task: &Template, index: u32) -> bool {
-    let names_index = |text: &str| variables(text).unwrap_or_default().contains(&"COVEY_INDEX");
-    let mut texts = task.command.iter().chain(&task.container.args).flatten().chain(task.env.values());
-    let shares_data = task
-        .container
-        .volumes
-        .iter()
-        .any(|volume| !matches!(volume.source, Source::Tmpfs(_) | Source::Image(_)));
-    !task.ports.is_empty()
-        && !shares_data
-        && !job.overrides.contains_key(&index)
-        && !texts.any(|text| names_index(text))
+fn is_safe(job: &Job, spec: &TaskSpec, index: u32) -> bool {
+    let mut volumes = spec.container.volumes.iter();
+    let shares_data = volumes.any(|volume| !matches!(volume.source, Source::Tmpfs(_) | Source::Image(_)));
+    !spec.ports.is_empty() && !shares_data && !job.overrides.contains_key(&index) && !spec.is_distinct()
 }
 
 /// Whether a successor on trial must be cancelled, because the index needs another version or restart, or its

@@ -106,13 +106,8 @@ pub(crate) fn update_steps(
     }
     for now in jobs {
         if let Some(step) = &now.gang_step {
-            propose(
-                now.wanted,
-                StepId::GangAttempt(now.wanted.record.gang_attempt()),
-                step.clone(),
-                cell,
-                plan,
-            );
+            let id = StepId::GangAttempt(now.wanted.record.gang_attempt());
+            propose(now.wanted, id, step.clone(), cell, plan);
         }
     }
     // Until all nodes have reported, tasks seem to be missing.
@@ -138,13 +133,8 @@ pub(crate) fn update_steps(
             continue;
         }
         if update.is_none() && has_earlier_limits(wanted) && is_replaced(view, wanted, locations) {
-            propose(
-                wanted,
-                StepId::WithoutUpdate,
-                UpdateStep::Replaced { version: wanted.record.version },
-                cell,
-                plan,
-            );
+            let step = UpdateStep::Replaced { version: wanted.record.version };
+            propose(wanted, StepId::WithoutUpdate, step, cell, plan);
             continue;
         }
         if !job.kind.is_service() || update.is_none() && wanted.passed {
