@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::Ledger;
 use model::{
-    error::{ErrorCode, Refusal},
+    error::Refusal,
     ids::JobKey,
     job::{
         Job,
@@ -144,7 +144,7 @@ impl SubmittedJob<'_> {
             )
         };
         let message = format_args!("{job} would start without the data that {old} has in {path}");
-        Err(Refusal::new(ErrorCode::Invalid, message, Some(&hint)))
+        Err(Refusal::invalid(message).with_hint(&hint))
     }
 
     /// Rejects a volume whose data would be lost or hidden. Otherwise returns what the user should know about it.
@@ -160,6 +160,7 @@ impl SubmittedJob<'_> {
         {
             self.check_reachable(volume, earlier)?;
         }
+        let refuse = |why: &str, hint: &str| Refusal::invalid(format!("{declares}, {why}")).with_hint(hint);
         match storage {
             Storage::Added => match before {
                 Some(before) if before == name => Ok(None),
@@ -181,24 +182,17 @@ impl SubmittedJob<'_> {
             Storage::Temporary => Ok(Some(format!(
                 "{declares}, which a batch task keeps only until it ends; to keep the data, mount a named volume there"
             ))),
-            Storage::ImpossibleInAlloc => Err(Refusal::new(
-                ErrorCode::Invalid,
-                format_args!("{declares}, but a task in an alloc cannot keep data"),
-                Some(
-                    "remove `alloc`; if you do not need the data, mount a `shared` volume or a tmpfs at that path",
-                ),
+            Storage::ImpossibleInAlloc => Err(refuse(
+                "but a task in an alloc cannot keep data",
+                "remove `alloc`; if you do not need the data, mount a `shared` volume or a tmpfs at that path",
             )),
-            Storage::ImpossibleWhenAutoscaled => Err(Refusal::new(
-                ErrorCode::Invalid,
-                format_args!("{declares}, whose data would be hidden when the service scales down"),
-                Some("write a fixed count; if you do not need the data, mount a tmpfs at that path"),
+            Storage::ImpossibleWhenAutoscaled => Err(refuse(
+                "whose data would be hidden when the service scales down",
+                "write a fixed count; if you do not need the data, mount a tmpfs at that path",
             )),
-            Storage::ImpossibleWhenShared => Err(Refusal::new(
-                ErrorCode::Invalid,
-                format_args!("{declares}, but its tasks share their volumes and cannot each have their own"),
-                Some(
-                    "mount a named volume at that path to share it too, or a tmpfs if you do not need the data",
-                ),
+            Storage::ImpossibleWhenShared => Err(refuse(
+                "but its tasks share their volumes and cannot each have their own",
+                "mount a named volume at that path to share it too, or a tmpfs if you do not need the data",
             )),
         }
     }
@@ -212,7 +206,7 @@ fn hidden_data(holder: &JobKey, path: &str, name: &str) -> Refusal {
     let hint = format!(
         "mount the volume `{name}` at that path; to start empty, run `covey volume start-empty {job}/0` while the job is stopped"
     );
-    Refusal::new(ErrorCode::Invalid, message, Some(&hint))
+    Refusal::invalid(message).with_hint(&hint)
 }
 
 /// An image's name without its tag and digest.
