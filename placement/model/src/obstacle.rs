@@ -329,9 +329,21 @@ impl fmt::Display for Obstacle {
                 f.write_str(text)
             }
             Infeasible::AllocNotReady(alloc) => write!(f, "it waits for its alloc {alloc}"),
-            Infeasible::Lease { lease_ms } => self.lease(f, *lease_ms),
-            Infeasible::Unheard => self.unheard(f),
-            Infeasible::NoVariant(of) => self.no_variant(f, *of),
+            Infeasible::Lease { lease_ms } => write!(
+                f,
+                "it is a strict singleton and may still run on {nodes}: it starts when its lease of {} has ended",
+                format_duration(*lease_ms)
+            ),
+            Infeasible::Unheard => write!(
+                f,
+                "it is a strict singleton and may run on {nodes}, which the recovery has not reached; if {} off: \
+                 `covey cell recover --off {}`",
+                if many { "they are" } else { "it is" },
+                self.nodes.join(",")
+            ),
+            Infeasible::NoVariant(of) => {
+                write!(f, "its image has no variant for {}, the architecture of {nodes}", of.name())
+            }
             Infeasible::Brake { nodes, rate } => write!(
                 f,
                 "the brake is on: {nodes} nodes were lost at once, so tasks start at {rate} a second"
@@ -375,9 +387,14 @@ impl fmt::Display for Obstacle {
                 write!(f, "ports: needs {wanted}, {free} free on {nodes}")
             }
             Infeasible::HostPortTaken(port) => write!(f, "another task has the host port {port} on {nodes}"),
-            Infeasible::NoMatchingNode { constraint, label, values } => {
-                no_match(f, constraint, label, values)
-            }
+            Infeasible::NoMatchingNode { constraint, label, values } => match &values[..] {
+                _ if constraint.contains("!=") => write!(f, "no node satisfies {constraint}"),
+                [] => write!(f, "no node has {constraint}"),
+                _ => {
+                    let values = values.join(&format!(", {label}="));
+                    write!(f, "no node has {constraint}, only {label}={values}")
+                }
+            },
             Infeasible::UnmetConstraint { label, value: Some(_), .. } if label == ROLE => write!(
                 f,
                 "it needs a full node (for `require`, `backup`, `identity`, or as the proxy), not a worker like {nodes}"
@@ -442,7 +459,13 @@ impl fmt::Display for Obstacle {
             Infeasible::CannotMirror(why) => {
                 write!(f, "{nodes} cannot hold volumes with `copies = 2`: {why}")
             }
-            Infeasible::NoRoomForDiskImage { bytes } => self.no_room_for_image(f, *bytes),
+            Infeasible::NoRoomForDiskImage { bytes } => write!(
+                f,
+                "disk: its mirrored volumes need {}, which is not free on {nodes}; free some space, or give new \
+                 volumes a smaller `size` (the default is {} each)",
+                format_amount(DISK, *bytes),
+                format_amount(DISK, crate::mirror::DEFAULT_VOLUME_BYTES)
+            ),
             Infeasible::ReservedForMirrors => {
                 write!(f, "the free room on {nodes} is reserved for mirrored volumes and their failover")
             }
@@ -452,13 +475,22 @@ impl fmt::Display for Obstacle {
             Infeasible::RecordingCompletion => f.write_str("its completion is being recorded"),
             Infeasible::OlderJob => write!(f, "an older job of this name has not ended on {nodes} yet"),
             Infeasible::MayFinish => write!(f, "it has until the deadline of the drain to finish on {nodes}"),
-            Infeasible::DrainWaitsForPlace { index } => self.drain_waits(f, *index),
-            Infeasible::DisruptionLimit { index, limit } => self.disruption_limit(f, *index, *limit),
+            Infeasible::DrainWaitsForPlace { index } => write!(
+                f,
+                "index {index} has no place, and no more tasks of the job may be down (`max_unavailable`); \
+                 `covey node drain {nodes} --deadline 10m` stops it anyway"
+            ),
+            Infeasible::DisruptionLimit { index, limit } => {
+                let limit = if *limit == 1 { "one".to_string() } else { limit.to_string() };
+                write!(
+                    f,
+                    "its copy on {nodes} is replaced after index {index} has settled: {limit} at a time"
+                )
+            }
         }
     }
 }
 
-/// Helpers that format the longer explanations.
 impl Obstacle {
     /// Lists the nodes as `n1`, `n1 and n2`, or `n1, n2, n3 and 97 more`.
     fn names(&self) -> String {
@@ -468,67 +500,6 @@ impl Obstacle {
             [head @ .., last] if head.len() < 4 => format!("{} and {last}", head.join(", ")),
             all => format!("{} and {} more", all[..3].join(", "), all.len() - 3 + self.more),
         }
-    }
-
-    fn lease(&self, f: &mut fmt::Formatter<'_>, lease_ms: u64) -> fmt::Result {
-        let nodes = self.names();
-        let lease = format_duration(lease_ms);
-        write!(
-            f,
-            "it is a strict singleton and may still run on {nodes}: it starts when its lease of {lease} has ended"
-        )
-    }
-
-    fn no_variant(&self, f: &mut fmt::Formatter<'_>, of: Architecture) -> fmt::Result {
-        write!(f, "its image has no variant for {}, the architecture of {}", of.name(), self.names())
-    }
-
-    fn no_room_for_image(&self, f: &mut fmt::Formatter<'_>, bytes: u64) -> fmt::Result {
-        let size = format_amount(DISK, bytes);
-        let default = format_amount(DISK, crate::mirror::DEFAULT_VOLUME_BYTES);
-        write!(
-            f,
-            "disk: its mirrored volumes need {size}, which is not free on {}; free some space, or give new \
-             volumes a smaller `size` (the default is {default} each)",
-            self.names()
-        )
-    }
-
-    fn unheard(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "it is a strict singleton and may run on {}, which the recovery has not reached; if {} off: \
-             `covey cell recover --off {}`",
-            self.names(),
-            if self.nodes.len() > 1 { "they are" } else { "it is" },
-            self.nodes.join(",")
-        )
-    }
-
-    fn drain_waits(&self, f: &mut fmt::Formatter<'_>, index: u32) -> fmt::Result {
-        write!(
-            f,
-            "index {index} has no place, and no more tasks of the job may be down (`max_unavailable`); \
-             `covey node drain {} --deadline 10m` stops it anyway",
-            self.names()
-        )
-    }
-
-    fn disruption_limit(&self, f: &mut fmt::Formatter<'_>, index: u32, limit: u32) -> fmt::Result {
-        write!(f, "its copy on {} is replaced after index {index} has settled: ", self.names())?;
-        match limit {
-            1 => f.write_str("one at a time"),
-            limit => write!(f, "{limit} at a time"),
-        }
-    }
-}
-
-/// Explains that no node satisfies a constraint. `values` are the values of `label` that the nodes do have.
-fn no_match(f: &mut fmt::Formatter<'_>, constraint: &str, label: &str, values: &[String]) -> fmt::Result {
-    match values {
-        _ if constraint.contains("!=") => write!(f, "no node satisfies {constraint}"),
-        [] => write!(f, "no node has {constraint}"),
-        _ => write!(f, "no node has {constraint}, only {label}={}", values.join(&format!(", {label}="))),
     }
 }
 
