@@ -9,13 +9,13 @@ use crate::{
 
 /// Describes a shortage without the node's capacity, as in "memory: needs 9 GiB, 3.2 GiB free".
 pub fn shortage_text(resource: &str, wanted: u64, free: u64) -> String {
-    let (name, unit) = units(resource);
+    let name = resource_name(resource);
     if wanted <= free {
         // There is enough, but it is reserved for production.
         return format!("{name}: the rest is reserved for production");
     }
-    let wanted = unit(wanted, Round::Up);
-    let free = unit(free, Round::Down);
+    let wanted = in_unit(resource, wanted, Round::Up);
+    let free = in_unit(resource, free, Round::Down);
     format!("{name}: needs {}, {} free", join(&wanted), join(&free))
 }
 
@@ -59,15 +59,11 @@ impl Job {
 
 /// The name that users write: `cpu`, `memory`.
 pub fn resource_name(resource: &str) -> &str {
-    units(resource).0
-}
-
-fn units(resource: &str) -> (&str, Unit) {
     match resource {
-        MEMORY => ("memory", bytes),
-        DISK => ("disk", bytes),
-        CPU => ("cpu", cores),
-        other => (other, plain),
+        MEMORY => "memory",
+        DISK => "disk",
+        CPU => "cpu",
+        other => other,
     }
 }
 
@@ -87,15 +83,11 @@ fn join(amount: &Amount) -> String {
 /// Returns the requested amount, and "3.2 of 4 GiB". The request is rounded up and the free amount down, so that the shortage stays
 /// visible.
 pub(super) fn wanted_and_left(resource: &str, wanted: u64, free: u64, capacity: u64) -> (String, String) {
-    let (_, unit) = units(resource);
-    let free = unit(free, Round::Down);
-    let capacity = unit(capacity, Round::Down);
+    let free = in_unit(resource, free, Round::Down);
+    let capacity = in_unit(resource, capacity, Round::Down);
     let free = if free.unit == capacity.unit || free.number == "0" { free.number } else { join(&free) };
-    (join(&unit(wanted, Round::Up)), format!("{free} of {}", join(&capacity)))
+    (join(&in_unit(resource, wanted, Round::Up)), format!("{free} of {}", join(&capacity)))
 }
-
-/// Formats an amount as a number and its unit.
-type Unit = fn(u64, Round) -> Amount;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Round {
@@ -103,12 +95,13 @@ enum Round {
     Down,
 }
 
-fn plain(amount: u64, _: Round) -> Amount {
-    Amount { number: amount.to_string(), unit: "" }
-}
-
-fn cores(milli: u64, _: Round) -> Amount {
-    Amount { number: thousandths(milli), unit: if milli == 1000 { "core" } else { "cores" } }
+/// Formats an amount as a number and its unit.
+fn in_unit(resource: &str, amount: u64, round: Round) -> Amount {
+    match resource {
+        MEMORY | DISK => bytes(amount, round),
+        CPU => Amount { number: thousandths(amount), unit: if amount == 1000 { "core" } else { "cores" } },
+        _ => Amount { number: amount.to_string(), unit: "" },
+    }
 }
 
 fn bytes(amount: u64, round: Round) -> Amount {
