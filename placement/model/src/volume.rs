@@ -47,59 +47,58 @@ impl UnavailableVolume {
     /// What a user can do, the safest way first.
     pub fn ways_out(&self) -> Vec<Fix> {
         let UnavailableVolume { key, node, .. } = self;
-        let way = |command: String, text: String| Fix { command, text };
-        let wait = match self.cause {
-            Unavailability::OutOfSync | Unavailability::PartlyMirrored | Unavailability::CopyFailed => {
-                Some(way(
-                    "covey volume ls".into(),
-                    format!("bring back {node} or its disk: the task then continues with all its data"),
-                ))
+        let mut ways = Vec::new();
+        let mut add =
+            |command: &str, text: &str| ways.push(Fix { command: command.into(), text: text.into() });
+        match self.cause {
+            Unavailability::OutOfSync | Unavailability::PartlyMirrored | Unavailability::CopyFailed => add(
+                "covey volume ls",
+                &format!("bring back {node} or its disk: the task then continues with all its data"),
+            ),
+            Unavailability::InDoubt => {
+                add("covey volume ls", "start the nodes of both copies, so that covey can compare them")
             }
-            Unavailability::InDoubt => Some(way(
-                "covey volume ls".into(),
-                "start the nodes of both copies, so that covey can compare them".into(),
-            )),
-            Unavailability::WentBack => Some(way(
-                "covey volume ls".into(),
-                "see which node has the other copy, and start it: if that copy is in sync, no data is lost"
-                    .into(),
-            )),
-            Unavailability::NodeGone => Some(way(
-                format!("covey report events --about {node}"),
-                format!("wait for {node}, or start it again: the task then continues with its data"),
-            )),
-            Unavailability::Missing => Some(way(
-                "covey volume ls".into(),
-                format!("check that the disk with the volumes of {node} is mounted: the task then continues"),
-            )),
-            Unavailability::DiskFailed => Some(way(
-                format!("covey task cp {key}:PATH ."),
-                format!(
+            Unavailability::WentBack => add(
+                "covey volume ls",
+                "see which node has the other copy, and start it: if that copy is in sync, no data is lost",
+            ),
+            Unavailability::NodeGone => add(
+                &format!("covey report events --about {node}"),
+                &format!("wait for {node}, or start it again: the task then continues with its data"),
+            ),
+            Unavailability::Missing => add(
+                "covey volume ls",
+                &format!(
+                    "check that the disk with the volumes of {node} is mounted: the task then continues"
+                ),
+            ),
+            Unavailability::DiskFailed => add(
+                &format!("covey task cp {key}:PATH ."),
+                &format!(
                     "save files while the task runs; then repair the file system of {node} and reboot it, \
                      and the task continues with its data"
                 ),
-            )),
-            Unavailability::NodeRemoved | Unavailability::NotRestored => None,
-        };
-        let promote = match self.cause {
-            Unavailability::OutOfSync => Some(way(
-                format!("covey volume promote {key}"),
-                "show the other copy's age; with --accept-loss, use it and lose the newer writes".into(),
-            )),
-            Unavailability::WentBack => Some(way(
-                format!("covey volume promote {key}"),
-                "show the older copies; with --accept-loss, use one and lose the newer writes".into(),
-            )),
-            Unavailability::PartlyMirrored => Some(way(
-                format!("covey volume promote {key}"),
-                "check the other copy; with --accept-loss, use it without the unmirrored data".into(),
-            )),
-            Unavailability::InDoubt => Some(way(
-                format!("covey volume promote {key} --on NODE"),
-                "check that copy; with --accept-loss, use it and lose what only the other has".into(),
-            )),
-            _ => None,
-        };
+            ),
+            Unavailability::NodeRemoved | Unavailability::NotRestored => {}
+        }
+        let promote = &format!("covey volume promote {key}");
+        match self.cause {
+            Unavailability::OutOfSync => add(
+                promote,
+                "show the other copy's age; with --accept-loss, use it and lose the newer writes",
+            ),
+            Unavailability::WentBack => {
+                add(promote, "show the older copies; with --accept-loss, use one and lose the newer writes")
+            }
+            Unavailability::PartlyMirrored => {
+                add(promote, "check the other copy; with --accept-loss, use it without the unmirrored data")
+            }
+            Unavailability::InDoubt => add(
+                &format!("covey volume promote {key} --on NODE"),
+                "check that copy; with --accept-loss, use it and lose what only the other has",
+            ),
+            _ => {}
+        }
         // A task keeps running on a failed disk, and its volumes cannot change under it.
         let while_stopped = |command: String| match self.cause {
             Unavailability::DiskFailed => {
@@ -107,35 +106,22 @@ impl UnavailableVolume {
             }
             _ => command,
         };
-        let restore = way(
-            while_stopped(format!("covey volume restore {key}")),
-            match self.cause {
-                // In a new cell, all members of a cluster are restored together.
-                Unavailability::NotRestored => {
-                    "if there is a backup, restore it, without what was written since".into()
-                }
-                _ => {
-                    "if there is a backup, restore it on another node, without what was written since; never \
-                      restore one member of a cluster such as etcd: replace it with an empty member"
-                        .into()
-                }
-            },
-        );
-        let start_empty = way(
-            while_stopped(format!("covey volume start-empty {key}")),
-            match self.cause {
-                Unavailability::NodeGone | Unavailability::DiskFailed => {
-                    format!("start the task without its data, which {node} keeps under another name")
-                }
-                _ => "start the task without its data".into(),
-            },
-        );
-        let can_have_backup = self.name != STAY_VOLUME;
-        wait.into_iter()
-            .chain(promote)
-            .chain(can_have_backup.then_some(restore))
-            .chain([start_empty])
-            .collect()
+        // In a new cell, all members of a cluster are restored together.
+        let restore = if self.cause == Unavailability::NotRestored {
+            "if there is a backup, restore it, without what was written since"
+        } else {
+            "if there is a backup, restore it on another node, without what was written since; never \
+             restore one member of a cluster such as etcd: replace it with an empty member"
+        };
+        if self.name != STAY_VOLUME {
+            add(&while_stopped(format!("covey volume restore {key}")), restore);
+        }
+        let mut start_empty = "start the task without its data".to_string();
+        if matches!(self.cause, Unavailability::NodeGone | Unavailability::DiskFailed) {
+            start_empty.push_str(&format!(", which {node} keeps under another name"));
+        }
+        add(&while_stopped(format!("covey volume start-empty {key}")), &start_empty);
+        ways
     }
 }
 
