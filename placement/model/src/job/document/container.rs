@@ -190,69 +190,49 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
                 return Err(item.hinted(message, hint));
             }
         };
-        let flag = |key: &str, fits: bool, hint: &str| match table.get(key) {
-            Some(f) if !fits => Err(f.key_error("is not for this kind of volume", hint)),
-            _ => Ok(table.flag(key)?.unwrap_or_default()),
-        };
-        let is_host = matches!(source, Source::Host(_));
-        let write = flag("write", is_host, "it is for `host`")?;
-        let stay = flag("stay", is_host, "it is for `host`")?;
-        let is_named = matches!(source, Source::Name(_));
-        let is_share = matches!(source, Source::Nfs(_));
-        let read_only =
-            flag("read_only", is_named || is_share, "only a volume with `name` or `nfs` can have this key")?;
-        if !is_share {
-            table.refuse(
-                &["options", "many_writers"],
-                "is not for this kind of volume",
-                "it is for `nfs`",
-            )?;
-        }
-        if !is_named {
-            table.refuse(
-                &["subpath", "size", "copies"],
-                "is not for this kind of volume",
-                "only a volume with a `name` can have this key",
-            )?;
-        }
-        let subpath = table.get("subpath").map(|f| relative(&f)).transpose()?;
+        refuse_keys_of_other_sources(&table, &source)?;
+        let flag = |key: &str| table.flag(key).map(Option::unwrap_or_default);
         let size = table.get("size").map(|f| bytes(&f, "10GiB", MIN_VOLUME_BYTES..=MAX_DISK)).transpose()?;
-        let no_links = flag("no_links", is_host, "it is for `host`")?;
-        let of_stack = flag("of_stack", is_named, "only a volume with a `name` can have this key")?;
-        let on_node_loss = match table.get("on_node_loss") {
-            Some(f) if !is_named => {
-                let hint = "it is for a volume with a `name`, whose data stays on one node";
-                return Err(f.key_error("is not for this kind of volume", hint));
-            }
-            Some(f) => f.one_of(&[("wait", OnNodeLoss::Wait), ("empty", OnNodeLoss::Empty)])?,
-            None => OnNodeLoss::Wait,
+        let policies = [("wait", OnNodeLoss::Wait), ("empty", OnNodeLoss::Empty)];
+        let volume = Volume {
+            path,
+            source,
+            write: flag("write")?,
+            stay: flag("stay")?,
+            read_only: flag("read_only")?,
+            no_links: flag("no_links")?,
+            of_stack: flag("of_stack")?,
+            subpath: table.get("subpath").map(|f| relative(&f)).transpose()?,
+            size,
+            on_node_loss: table.get("on_node_loss").map_or(Ok(OnNodeLoss::Wait), |f| f.one_of(&policies))?,
+            mirrored: super::mirrors::is_mirrored(&table, size)?,
         };
-        let mirrored = super::mirrors::is_mirrored(&table, size)?;
-        let earlier = out.iter().find(|other| other.source == source);
-        if earlier.is_some_and(|other| {
-            other.on_node_loss != on_node_loss
-                || other.of_stack != of_stack
-                || other.size != size
-                || other.mirrored != mirrored
-        }) {
+        let settings = |mount: &Volume| (mount.size, mount.mirrored, mount.on_node_loss, mount.of_stack);
+        if out.iter().any(|other| other.source == volume.source && settings(other) != settings(&volume)) {
             let hint = "give all mounts of a volume the same `size`, `copies`, `on_node_loss` and `of_stack`";
             return Err(item.hinted("contradicts an earlier mount of the same volume", hint));
         }
-        out.push(Volume {
-            path,
-            source,
-            write,
-            stay,
-            read_only,
-            no_links,
-            on_node_loss,
-            of_stack,
-            subpath,
-            size,
-            mirrored,
-        });
+        out.push(volume);
     }
     Ok(out)
+}
+
+fn refuse_keys_of_other_sources(table: &Table<'_>, source: &Source) -> Result<(), DocumentError> {
+    let refuse = |keys: &[&str], hint: &str| table.refuse(keys, "is not for this kind of volume", hint);
+    if !matches!(source, Source::Host(_)) {
+        refuse(&["write", "stay", "no_links"], "it is for `host`")?;
+    }
+    if !matches!(source, Source::Name(_) | Source::Nfs(_)) {
+        refuse(&["read_only"], "only a volume with `name` or `nfs` can have this key")?;
+    }
+    if !matches!(source, Source::Nfs(_)) {
+        refuse(&["options", "many_writers"], "it is for `nfs`")?;
+    }
+    if !matches!(source, Source::Name(_)) {
+        refuse(&["subpath", "size", "copies", "of_stack"], "only a volume with a `name` can have this key")?;
+        refuse(&["on_node_loss"], "it is for a volume with a `name`, whose data stays on one node")?;
+    }
+    Ok(())
 }
 
 fn processes(f: &Field<'_>) -> Result<Vec<Process>, DocumentError> {
