@@ -361,8 +361,7 @@ impl NfsShare {
         if let Some(address) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             return address.parse::<Ipv6Addr>().is_ok();
         }
-        (1..=253).contains(&text.len())
-            && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
+        super::name::is_plain(text)
     }
 
     /// The TCP port of the server.

@@ -35,6 +35,11 @@ pub(crate) fn is_port(text: &str) -> bool {
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
 }
 
+/// Letters, digits and `.`, `_`, `-`, at most 253 characters.
+pub(crate) fn is_plain(text: &str) -> bool {
+    (1..=253).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
+}
+
 /// The key or value of a node's label: letters, digits and `.`, `_`, `-`, `/`, `:`, `+`, at most 253 characters.
 pub fn is_node_label(text: &str) -> bool {
     (1..=253).contains(&text.len())

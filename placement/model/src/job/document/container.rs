@@ -110,11 +110,7 @@ fn metric(f: &Field<'_>) -> Result<String, DocumentError> {
 
 fn user(f: &Field<'_>) -> Result<String, DocumentError> {
     let text = f.scalar("a user such as \"app\" or \"1000:1000\"")?;
-    let part = |part: &str| {
-        !part.is_empty()
-            && part.len() <= 64
-            && part.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
-    };
+    let part = |part: &str| part.len() <= 64 && name::is_plain(part);
     let mut parts = text.split(':');
     if parts.clone().count() <= 2 && parts.all(part) {
         return Ok(text);
@@ -348,21 +344,17 @@ fn dns_servers(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
 }
 
 fn dns_search(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
-    checked_list(f, "a domain", MAX_DNS_ENTRIES, is_plain_name)
+    checked_list(f, "a domain", MAX_DNS_ENTRIES, name::is_plain)
 }
 
 fn dns_options(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
     checked_list(f, "a resolver option such as `ndots:2`", MAX_DNS_ENTRIES, |text| {
-        text.splitn(2, ':').all(is_plain_name)
+        text.splitn(2, ':').all(name::is_plain)
     })
 }
 
 fn groups(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
-    checked_list(f, "the name or number of a group", MAX_GROUPS, is_plain_name)
-}
-
-fn is_plain_name(text: &str) -> bool {
-    (1..=253).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
+    checked_list(f, "the name or number of a group", MAX_GROUPS, name::is_plain)
 }
 
 /// Parses a list of distinct values. `wanted` describes a valid item.

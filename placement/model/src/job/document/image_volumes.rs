@@ -83,8 +83,7 @@ pub fn add(document: &mut Value, job: &Job, known: &Known) -> BTreeSet<ImageVolu
 
 /// The names of the named volumes that a job mounts, by path. Caches are left out.
 pub fn mounted(job: &Job) -> BTreeMap<String, String> {
-    let tasks = job.overrides.values().map(|task| &**task).chain([&job.task]);
-    let volumes = tasks.flat_map(|task| &task.container.volumes);
+    let volumes = job.templates().flat_map(|task| &task.container.volumes);
     let kept = volumes.filter(|volume| volume.on_node_loss == OnNodeLoss::Wait);
     let named = kept.filter_map(|volume| match &volume.source {
         Source::Name(name) => Some((normalize(&volume.path)?, name.clone())),

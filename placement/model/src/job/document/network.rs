@@ -6,6 +6,7 @@ use crate::job::{
     Job,
     container::Container,
     field::{DocumentError, Field, Table},
+    name::is_plain,
     network::{Allowed, OWNER_PREFIX},
 };
 
@@ -23,8 +24,7 @@ fn networks(f: &Field<'_>) -> Result<BTreeSet<String>, DocumentError> {
     let mut all = BTreeSet::new();
     for (text, item) in f.texts("a list of names such as [\"front\", \"back\"]", MAX_NETWORKS)? {
         let name = text.strip_prefix(OWNER_PREFIX).unwrap_or(text);
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        if !(1..=MAX_NETWORK_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_allowed) {
+        if name.len() > MAX_NETWORK_NAME_BYTES || !is_plain(name) {
             let hint = "use up to 63 letters, digits, `.`, `_` and `-`. To admit another owner, use `allow`";
             return Err(item.hinted(format_args!("must be the name of a network, not `{text}`"), hint));
         }

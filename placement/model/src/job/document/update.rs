@@ -85,8 +85,7 @@ pub(super) fn policy(root: &Table<'_>, job: &Job) -> Result<UpdatePolicy, Docume
 
 /// The default deadline never rolls back an update whose tasks are still starting or being watched.
 fn default_deadline_ms(job: &Job, watch_ms: u64) -> u64 {
-    let tasks = job.overrides.values().map(|task| &**task).chain([&job.task]);
-    let checks = tasks.flat_map(|task| [&task.health, &task.ready]).flatten();
+    let checks = job.templates().flat_map(|task| [&task.health, &task.ready]).flatten();
     let start_ms = checks.map(|check| check.start_ms).max().unwrap_or(0);
     UpdatePolicy::default().deadline_ms.max(start_ms + watch_ms + DEADLINE_MARGIN_MS)
 }

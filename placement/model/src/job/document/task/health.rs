@@ -62,8 +62,9 @@ fn probe(f: &Field<'_>, table: &Table<'_>, ports: &[String]) -> Result<Probe, Do
     }
     let host = table.get("host").as_ref().map(host).transpose()?;
     match (table.get("http"), table.get("tcp"), table.get("command")) {
-        (Some(http), None, None) => {
-            let http = path(&http)?;
+        (_, None, None) => {
+            let hint = "say what to check: http = \"/healthz\", tcp = \"PORT\" or command = [\"…\"]";
+            let http = path(&table.required("http", hint)?)?;
             let port = match ports {
                 [only] if table.get("port").is_none() => only.clone(),
                 _ => port(table)?,
@@ -72,13 +73,6 @@ fn probe(f: &Field<'_>, table: &Table<'_>, ports: &[String]) -> Result<Probe, Do
         }
         (None, Some(tcp), None) => Ok(Probe::Tcp { tcp: super::port_name(&tcp)? }),
         (None, None, Some(words)) => Ok(Probe::Command { command: command(&words)? }),
-        (None, None, None) => {
-            table.required(
-                "http",
-                "say what to check: http = \"/healthz\", tcp = \"PORT\" or command = [\"…\"]",
-            )?;
-            Err(f.error("checks nothing", None))
-        }
         _ => Err(f.error("may have only one of `http`, `tcp` and `command`", None)),
     }
 }
