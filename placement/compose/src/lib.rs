@@ -114,17 +114,6 @@ pub struct OtherJob {
     pub node: Option<String>,
 }
 
-impl Facts {
-    /// The volumes of the jobs of a stack.
-    fn volumes_of<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a HeldVolume> {
-        let prefix = format!("{stack}-");
-        self.volumes.iter().filter(move |held| match &held.stack {
-            Some(other) => other == stack,
-            None => held.job.starts_with(&prefix),
-        })
-    }
-}
-
 /// Metadata from an image's configuration.
 #[derive(Debug, Clone, Default)]
 pub struct ImageFacts {

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Build, Disk, Facts, Job,
+    Build, Disk, Facts, HeldVolume, Job,
     message::{Message, Place, Result},
     paths::{self, NodePath, PATHS_KEY, PER_NODE},
     units::{self, label},
@@ -79,6 +79,15 @@ pub(crate) struct Need<'a> {
 }
 
 impl<'a> Project<'a> {
+    /// The existing volumes of the stack's jobs.
+    pub(crate) fn held_volumes(&self) -> impl Iterator<Item = &HeldVolume> {
+        let prefix = format!("{}-", self.name);
+        self.facts.volumes.iter().filter(move |held| match &held.stack {
+            Some(stack) => *stack == self.name,
+            None => held.job.starts_with(&prefix),
+        })
+    }
+
     pub(crate) fn note(&mut self, at: &Place, text: impl std::fmt::Display) {
         if self.notes.len() < MAX_NOTES {
             self.notes.push(at.says(text));
@@ -220,7 +229,7 @@ impl<'a> Service<'a> {
             }
             "ulimits" => self.ulimits(node)?,
             "group_add" => self.copy_list("groups", node)?,
-            "dns" => self.dns_servers(node)?,
+            "dns" => self.copy_list("dns_servers", node)?,
             "dns_opt" => self.copy_list("dns_options", node)?,
             "dns_search" => self.copy_list(key, node)?,
             "userns_mode" if node.text()? == "host" => {

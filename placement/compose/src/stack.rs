@@ -29,8 +29,6 @@ const NUMERIC_NAME_PREFIX: &str = "app-";
 pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, Vec<Message>> {
     let (top, variables) = load(input, disk).map_err(|error| vec![error])?;
     let name = stack_label(variables.values.get(PROJECT_NAME));
-    let notes = Vec::new();
-    let secrets = BTreeMap::new();
     let mut project = Project {
         name,
         top: &top,
@@ -38,8 +36,8 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
         facts,
         converts_traefik_labels: input.converts_traefik_labels,
         variables,
-        notes,
-        secrets,
+        notes: Vec::new(),
+        secrets: BTreeMap::new(),
         sent_bytes: 0,
         predecessors: Vec::new(),
     };
@@ -171,10 +169,9 @@ fn check_names(services: &mut [Service<'_>], project: &mut Project<'_>) -> Resul
         if let Some(other) =
             of_job.find_map(|held| held.stack.as_ref().filter(|stack| **stack != project.name))
         {
-            let error = at.says(format!("the stack {other} also has a job {job}, whose volumes still exist"));
-            return Err(
-                error.hint("rename the service, or choose another name for the stack with --stack NAME")
-            );
+            let text = format!("the stack {other} also has a job {job}, whose volumes still exist");
+            return at
+                .refuse(text, "rename the service, or choose another name for the stack with --stack NAME");
         }
         for port in &service.published {
             let Some(outside) = port.outside else { continue };
@@ -344,7 +341,7 @@ fn holders(group: &Group, services: &[Service<'_>], project: &Project<'_>) -> Re
         .collect();
     let members = || group.members.iter().map(|n| &services[*n].job);
     let mut holders = Holders::default();
-    for held in project.facts.volumes_of(&project.name) {
+    for held in project.held_volumes() {
         let is_used = match members().find(|job| job.name == held.job) {
             // Its anonymous volumes count too: they would be left behind if the job used the volumes of another one.
             Some(job) => {
@@ -370,10 +367,7 @@ fn holders(group: &Group, services: &[Service<'_>], project: &Project<'_>) -> Re
         let is_open = |job: &String| {
             !declared.contains(job) && project.predecessors.iter().all(|earlier| earlier.job != *job)
         };
-        let tied = project
-            .facts
-            .volumes_of(&project.name)
-            .filter(|held| held.name == STAY_VOLUME && held.stack.is_some());
+        let tied = project.held_volumes().filter(|held| held.name == STAY_VOLUME && held.stack.is_some());
         holders.dropped.extend(tied.map(|held| held.job.clone()).filter(is_open));
     }
     Ok(holders)
@@ -391,18 +385,14 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
     for group in groups(services, project) {
         let Holders { present, dropped } = holders(&group, services, project)?;
         let Group { members, names, paths } = group;
-        let jobs: Vec<String> = members.iter().map(|n| services[*n].job.name.clone()).collect();
         let at = members.first().map(|n| services[*n].node.at.clone()).unwrap_or_default();
-        let has_volumes = |job: &String| {
-            project.facts.volumes_of(&project.name).any(|held| held.job == *job && held.name != STAY_VOLUME)
-        };
+        let has_volumes =
+            |job: &String| project.held_volumes().any(|held| held.job == *job && held.name != STAY_VOLUME);
         if let [one, other, ..] = present.iter().chain(&dropped).collect::<Vec<_>>()[..] {
             if paths.is_empty() || has_volumes(one) && has_volumes(other) {
-                let error =
-                    at.says(format!("{one} and {other} would share volumes, but both have data already"));
-                return Err(
-                    error.hint("save the data of one of them with `covey task cp`, and delete its volumes with `covey volume rm`")
-                );
+                let text = format!("{one} and {other} would share volumes, but both have data already");
+                let hint = "save the data of one of them with `covey task cp`, and delete its volumes with `covey volume rm`";
+                return at.refuse(text, hint);
             }
             let error = at.says(format!(
                 "{one} and {other} must now run on one node, but each has been tied to a node of its own"
@@ -415,17 +405,14 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
         let first = first_to_start(&members, services, project).map(|n| services[n].job.name.clone());
         let Some(holder) = present.first().or(first.as_ref()) else { continue };
         if let Some(job) = dropped.first() {
-            if let Some(unused) = project.facts.volumes_of(&project.name).find(|held| held.job == *holder) {
-                let error = at.says(format!(
-                    "{holder} would take over the volumes of {job}, but has volumes of its own"
-                ));
-                return Err(error
-                    .hint(format!("if you do not need them: covey volume rm {holder}/0/{}", unused.name)));
+            if let Some(unused) = project.held_volumes().find(|held| held.job == *holder) {
+                let text =
+                    format!("{holder} would take over the volumes of {job}, but has volumes of its own");
+                let hint = format!("if you do not need them: covey volume rm {holder}/0/{}", unused.name);
+                return at.refuse(text, hint);
             }
-            let has_only_paths = !project
-                .facts
-                .volumes_of(&project.name)
-                .any(|held| held.job == *job && names.contains(&held.name));
+            let has_only_paths =
+                !project.held_volumes().any(|held| held.job == *job && names.contains(&held.name));
             project
                 .note(&at, format!("{holder} takes over the data of {job}, which is no longer in the file"));
             project.predecessors.push(Predecessor {
@@ -444,7 +431,7 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
             }
         }
         let shared = if names.is_empty() { "a path of the node" } else { "volumes" };
-        for n in members {
+        for &n in &members {
             let has_sidecars = services.iter().any(|other| other.sharing.main == Some(n));
             let service = &mut services[n];
             if !mirrored.is_empty() {
@@ -457,7 +444,7 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
             if has_sidecars {
                 service.stay_with_group();
             }
-            if jobs.len() > 1 || service.count(project) > 1 || service.job.name != *holder {
+            if members.len() > 1 || service.count(project) > 1 || service.job.name != *holder {
                 let at = service.node.at.clone();
                 service.set(&["task", "volumes_of"], json!(holder), &at);
                 service

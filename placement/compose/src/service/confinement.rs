@@ -116,20 +116,11 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// Converts `dns`. Empty items result from unset variables.
-    pub(super) fn dns_servers(&mut self, node: &Node) -> Result {
-        for item in node.items()? {
-            if !item.is_null() && !matches!(item.text()?, "" | DOCKER_DNS_SERVER) {
-                self.push(&["task", "dns_servers"], item.text()?, &item.at);
-            }
-        }
-        Ok(())
-    }
-
     /// Copies a list to a key of the task. Skips empty items, which result from unset variables.
     pub(super) fn copy_list(&mut self, key: &str, node: &Node) -> Result {
         for item in node.items()? {
-            if !item.is_null() && !item.text()?.is_empty() {
+            let is_docker_dns = key == "dns_servers" && item.as_text() == Some(DOCKER_DNS_SERVER);
+            if !item.is_null() && !item.text()?.is_empty() && !is_docker_dns {
                 self.push(&["task", key], item.text()?, &item.at);
             }
         }

@@ -375,7 +375,7 @@ impl Service<'_> {
             };
         }
         let data = DataName::of(name, definition, project);
-        let is_new = !project.facts.volumes_of(&project.name).any(|held| held.name == data.volume);
+        let is_new = !project.held_volumes().any(|held| held.name == data.volume);
         let external = definition.get("external").filter(|external| external.flag().unwrap_or(true));
         if is_new && let Some(external) = external {
             let text =
@@ -527,7 +527,7 @@ impl Service<'_> {
         if is_seeded {
             return Ok(());
         }
-        let exists = project.facts.volumes_of(&project.name).any(|held| held.name == name);
+        let exists = project.held_volumes().any(|held| held.name == name);
         let seed = is_directory.map(|_| self.entries_or_image(path, &format!("{FILL}/{name}"), at, project));
         // An empty directory has one entry: the directory itself.
         let has_files = matches!(&seed, Some(Ok(entries)) if entries.len() != 1);

@@ -215,10 +215,7 @@ impl<'a> Service<'a> {
                 continue;
             }
             let plain = volume_name(&format!("image{path}"));
-            let exists = project
-                .facts
-                .volumes_of(&project.name)
-                .any(|held| held.job == self.job.name && held.name == plain);
+            let exists = project.held_volumes().any(|held| held.job == self.job.name && held.name == plain);
             let name = if exists { plain } else { volume_name(&format!("image-{}{path}", self.job.name)) };
             self.push(&["task", "volumes"], json!({"name": name, "path": path}), at);
         }
