@@ -22,6 +22,7 @@ pub mod volumes;
 
 use std::{
     collections::BTreeSet,
+    io,
     sync::{Arc, Mutex, Weak},
     time::Duration,
 };
@@ -52,7 +53,7 @@ use wire::{
 
 use self::moving::UserCalls;
 use crate::{
-    errors::{failed, no_quorum},
+    errors::{blocking, failed, no_quorum},
     survey::Surveyor,
     volumes::LocalVolumes,
 };
@@ -169,6 +170,17 @@ where
     tokio::spawn(work(shared.ok_or_else(|| failed("the agent is shutting down"))?, Cancel(cancel)))
         .await
         .map_err(failed)?
+}
+
+/// Runs `work` on the volumes of an index, in a thread of its own.
+async fn on_disk<T: Send + 'static>(
+    backups: &Backups,
+    key: &VolumeKey,
+    work: impl FnOnce(&Volumes, &VolumeKey) -> io::Result<T> + Send + 'static,
+) -> Result<T, Refusal> {
+    let volumes = backups.volumes.clone();
+    let key = key.clone();
+    blocking(move || work(&volumes, &key)).await
 }
 
 fn unexpected() -> Refusal {

@@ -24,7 +24,7 @@ use oci::container::delete_tree;
 use tracing::{Instrument, debug_span};
 use wire::backups::{BackupResponse, Step};
 
-use super::{Backups, Cancel, Claim, contents, detached, document, process, store, unexpected};
+use super::{Backups, Cancel, Claim, contents, detached, document, on_disk, process, store, unexpected};
 use crate::errors::{blocking, failed};
 
 /// The timeout for the `before_backup` command.
@@ -93,16 +93,14 @@ pub(super) async fn run_claimed(
 
 /// Deletes the copy of a failed move. Returns true instead if a task has used the copy, or is about to.
 async fn discard(backups: &Backups, volume_key: VolumeKey, generation: Generation) -> Result<bool, Refusal> {
-    let volumes = backups.volumes.clone();
-    let quiet = volumes.block_starts(&volume_key.job.owner).await;
+    let quiet = backups.volumes.block_starts(&volume_key.job.owner).await;
     if is_in_use(backups, &volume_key).await? {
         return Ok(true);
     }
-    let VolumeKey { job, index } = volume_key;
-    blocking(move || {
+    on_disk(backups, &volume_key, move |volumes, key| {
         // Move the guard into this thread, which continues even if the request is cancelled.
         let _quiet = quiet;
-        volumes.discard_moved(&job, index, generation)
+        volumes.discard_moved(&key.job, key.index, generation)
     })
     .await
 }
@@ -122,16 +120,12 @@ async fn check_room(backups: &Backups, bytes: u64) -> Result<(), Refusal> {
 }
 
 /// Whether a task here uses the volumes, from its acceptance until its container is removed.
-pub(super) async fn is_in_use(
-    backups: &Backups,
-    VolumeKey { job, index }: &VolumeKey,
-) -> Result<bool, Refusal> {
+pub(super) async fn is_in_use(backups: &Backups, key: &VolumeKey) -> Result<bool, Refusal> {
+    let VolumeKey { job, index } = key.clone();
     let owner = job.clone();
-    let index = *index;
     let user = backups.node.read(move |core| core.uses_volume(&owner, index, None)).await;
     let volumes = backups.volumes.clone();
     let bundles = backups.containers.bundles.clone();
-    let job = job.clone();
     // The bundles of ended runs stay on a disk that has failed.
     let keeps_bundles = backups.cell.ledger.has_given_up_disk();
     let is_mounted = move || Ok(!keeps_bundles && volumes.are_mounted(&job, index, None, &bundles));
@@ -153,19 +147,15 @@ pub(super) fn already_exists(VolumeKey { job, index }: &VolumeKey, node: &str) -
 
 /// Keeps the volumes of an index mounted, so that they are never copied as if they were empty.
 pub(super) async fn hold_contents(backups: &Backups, key: &VolumeKey) -> Result<Hold, Refusal> {
-    let volumes = backups.volumes.clone();
-    let VolumeKey { job, index } = key.clone();
-    blocking(move || volumes.hold(&job, index)).await
+    on_disk(backups, key, |volumes, key| volumes.hold(&key.job, key.index)).await
 }
 
 /// Provides the pool into which a tenant's volumes are restored or moved.
 pub(super) async fn hold_for_arrival(backups: &Backups, key: &VolumeKey) -> Result<Hold, Refusal> {
-    let volumes = backups.volumes.clone();
     let bundles = backups.containers.bundles.clone();
-    let owner = key.job.owner.clone();
     // Workers reject restores and moves (PROTOCOL worker-allowlist), so this is the whole ledger.
-    let ceilings = backups.cell.state().node_ceilings(&owner);
-    blocking(move || volumes.provide_pool(&owner, ceilings, &bundles)).await
+    let ceilings = backups.cell.state().node_ceilings(&key.job.owner);
+    on_disk(backups, key, move |volumes, key| volumes.provide_pool(&key.job.owner, ceilings, &bundles)).await
 }
 
 /// Creates an empty directory, deleting any previous contents.
@@ -203,12 +193,10 @@ impl LocalStep {
     }
 
     async fn files(&self, request: FilesRequest) -> Result<BackupResponse, Refusal> {
-        let volumes = self.backups.volumes.clone();
-        let VolumeKey { job, index } = self.index.clone();
-        let done = blocking(move || {
+        let done = on_disk(&self.backups, &self.index, move |volumes, VolumeKey { job, index }| {
             Ok(match request {
-                FilesRequest::List { volume, path } => volumes.list_files(&job, index, &volume, &path),
-                FilesRequest::Delete { volume, paths } => volumes.delete_files(&job, index, &volume, &paths),
+                FilesRequest::List { volume, path } => volumes.list_files(job, *index, &volume, &path),
+                FilesRequest::Delete { volume, paths } => volumes.delete_files(job, *index, &volume, &paths),
             })
         });
         done.await?.map(BackupResponse::Files).map_err(|why| match why.kind() {
@@ -219,10 +207,9 @@ impl LocalStep {
     }
 
     async fn origin(&self) -> Result<Option<String>, Refusal> {
-        let volumes = self.backups.volumes.clone();
-        let VolumeKey { job, index } = self.index.clone();
         let me = self.backups.cell.me();
-        blocking(move || Ok(volumes.origin(&job, index, me))).await
+        on_disk(&self.backups, &self.index, move |volumes, key| Ok(volumes.origin(&key.job, key.index, me)))
+            .await
     }
 
     async fn process(&self, store: backup::Store, work: Work) -> Result<Outcome, Refusal> {

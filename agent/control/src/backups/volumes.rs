@@ -97,6 +97,10 @@ pub(super) async fn current_holder(backups: &Backups, volume_key: &VolumeKey) ->
     }
 }
 
+fn step_request(key: &VolumeKey, step: Step, by: Option<&Principal>) -> BackupRequest {
+    BackupRequest::Step { job: key.job.clone(), index: key.index, step, by: by.cloned() }
+}
+
 /// Runs a step that copies data on `node`.
 async fn copy(
     backups: &Backups,
@@ -106,7 +110,7 @@ async fn copy(
     step: Step,
 ) -> Result<VolumesCopied, Refusal> {
     let VolumeKey { job, index } = volume_key.clone();
-    let request = BackupRequest::Step { job: job.clone(), index, step, by: Some(by.clone()) };
+    let request = step_request(volume_key, step, Some(by));
     let BackupResponse::Copied { backup, warning } = ask(backups, node, request).await? else {
         return Err(unexpected());
     };
@@ -121,9 +125,7 @@ pub(super) async fn query_in_use(
     node: NodeId,
     step: Step,
 ) -> Result<bool, Refusal> {
-    let request =
-        BackupRequest::Step { job: volume_key.job.clone(), index: volume_key.index, step, by: None };
-    Ok(ask(backups, node, request).await? != BackupResponse::InUse(false))
+    Ok(ask(backups, node, step_request(volume_key, step, None)).await? != BackupResponse::InUse(false))
 }
 
 /// Waits until no task on the node uses the volumes. Fails at once if the task using them has not been
@@ -181,13 +183,7 @@ pub async fn files(
 ) -> Result<VolumeFiles, Refusal> {
     let volume_key = volume_holder(&backups.cell.state(), volume_key.clone());
     let node = current_holder(backups, &volume_key).await?;
-    let by = Some(by.clone());
-    let request = BackupRequest::Step {
-        job: volume_key.job.clone(),
-        index: volume_key.index,
-        step: Step::Files(request),
-        by,
-    };
+    let request = step_request(&volume_key, Step::Files(request), Some(by));
     match ask(backups, node, request).await? {
         BackupResponse::Files(files) => Ok(VolumeFiles { node: backups.cell.name(node), ..files }),
         _ => Err(unexpected()),

@@ -1,10 +1,9 @@
 //! Carries out the decisions of `agent_core::moves`, and describes how a move has ended (PROTOCOL volume-move).
 
-use std::{io, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use agent_core::moves::{Ending, LocalVolumes, Pending, Source, Switch};
 use agent_member::{cell::Cell, journal::of_job, retry::Retry};
-use agent_node::storage::volumes::Volumes;
 use api::{EventRecord, calls};
 use host::clock;
 use ledger::Ledger;
@@ -21,7 +20,7 @@ use wire::{
 
 use crate::{
     backups::{
-        Backups, Claim, step,
+        Backups, Claim, on_disk, step,
         volumes::{holders, query_in_use},
     },
     errors::{blocking, failed},
@@ -119,16 +118,6 @@ impl Source for Backups {
     fn delete_move(&self, key: &VolumeKey) -> impl Pending<()> {
         on_disk(self, key, |volumes, key| volumes.delete_move(&key.job, key.index))
     }
-}
-
-async fn on_disk<T: Send + 'static>(
-    backups: &Backups,
-    key: &VolumeKey,
-    work: impl FnOnce(&Volumes, &VolumeKey) -> io::Result<T> + Send + 'static,
-) -> Result<T, Refusal> {
-    let volumes = backups.volumes.clone();
-    let key = key.clone();
-    blocking(move || work(&volumes, &key)).await
 }
 
 /// Ends the moves that an earlier agent of this node has left unfinished. Must be called before this agent accepts moves.

@@ -29,7 +29,7 @@ use wire::{
 
 use crate::{
     backups::{
-        Backups, Cancel, SILENCE_TIMEOUT, WORKING_INTERVAL, detached, process,
+        Backups, Cancel, SILENCE_TIMEOUT, WORKING_INTERVAL, detached, on_disk, process,
         step::{self, empty_dir, is_in_use},
         unexpected,
     },
@@ -373,19 +373,17 @@ impl Arrival {
 
     async fn install(&self, copy: &Path, generation: Generation) -> Result<(), Refusal> {
         let backups = &*self.backups;
-        let volumes = backups.volumes.clone();
-        let _quiet = volumes.block_starts(&self.volume_key.job.owner).await;
-        let VolumeKey { job, index } = self.volume_key.clone();
-        if is_in_use(backups, &self.volume_key).await? {
-            return Err(failed(format_args!(
-                "a task on {} uses volumes of {job}/{index}",
-                backups.cell.own_name()
-            )));
+        let key = &self.volume_key;
+        let node = backups.cell.own_name();
+        let _quiet = backups.volumes.block_starts(&key.job.owner).await;
+        if is_in_use(backups, key).await? {
+            return Err(failed(format_args!("a task on {node} uses volumes of {key}")));
         }
         let copy = copy.to_owned();
-        let installed = blocking(move || volumes.install_moved(&job, index, &copy, generation)).await;
-        installed.map_err(|why| {
-            failed(format_args!("{} cannot install the volumes: {why}", backups.cell.own_name()))
+        on_disk(backups, key, move |volumes, key| {
+            volumes.install_moved(&key.job, key.index, &copy, generation)
         })
+        .await
+        .map_err(|why| failed(format_args!("{node} cannot install the volumes: {why}")))
     }
 }
