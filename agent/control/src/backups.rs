@@ -28,7 +28,6 @@ use std::{
 };
 
 use agent_core::explain::documents;
-use agent_images::Images;
 use agent_member::{
     cell::{Cell, peers::AskError},
     handles::{Handles, node_handle::NodeHandle, placer_handle::PlacerHandle},
@@ -71,7 +70,6 @@ pub struct Backups {
     placer: PlacerHandle,
     containers: Arc<Containers>,
     volumes: Volumes,
-    images: Images,
     surveyor: Arc<Surveyor>,
     local_volumes: LocalVolumes,
     calls: Box<dyn UserCalls>,
@@ -110,7 +108,6 @@ impl Backups {
             node: handles.node.clone(),
             placer: handles.placer.clone(),
             volumes: containers.storage.volumes.clone(),
-            images: containers.storage.images.clone(),
             local_volumes: LocalVolumes::new(handles, containers.clone()),
             ready: Default::default(),
             busy: Default::default(),

@@ -1,6 +1,6 @@
 //! Collects the load of autoscaled services for the placer (PROTOCOL load-queries).
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use agent_core::place::{LOAD_INTERVAL_MS, PlacerCore};
 use agent_member::{
@@ -28,7 +28,9 @@ pub(crate) async fn run(cell: Cell, placer: PlacerHandle, own: Arc<LoadSampler>)
         let Some(queries) = placer.read(PlacerCore::load_queries).await else { return };
         let has_ended = match queries {
             Some(queries) => {
-                let loads = collect(&cell, &own, queries).await;
+                let requests: Vec<_> =
+                    queries.into_iter().map(|(node, query)| ask(&cell, &own, node, query)).collect();
+                let loads = join_all(requests).await.into_iter().flatten().collect();
                 placer.inbox.send(PlacerMsg::Loads(loads)).is_err()
             }
             None => changed.changed().await.is_err(),
@@ -38,15 +40,6 @@ pub(crate) async fn run(cell: Cell, placer: PlacerHandle, own: Arc<LoadSampler>)
         }
         sleep_until(next_round).await;
     }
-}
-
-async fn collect(
-    cell: &Cell,
-    own: &LoadSampler,
-    queries: BTreeMap<NodeId, LoadQuery>,
-) -> BTreeMap<NodeId, NodeLoad> {
-    let requests: Vec<_> = queries.into_iter().map(|(node, query)| ask(cell, own, node, query)).collect();
-    join_all(requests).await.into_iter().flatten().collect()
 }
 
 async fn ask(cell: &Cell, own: &LoadSampler, node: NodeId, query: LoadQuery) -> Option<(NodeId, NodeLoad)> {

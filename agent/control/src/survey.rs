@@ -32,7 +32,9 @@ pub struct Surveyor {
     node: NodeHandle,
     pub placer: PlacerHandle,
     containers: Arc<Containers>,
-    last_survey: LastSurvey,
+    /// The latest survey that this node made as the placer. The lock is held during a refresh, so that readers
+    /// wait for the new survey.
+    last_survey: Mutex<Option<Arc<Survey>>>,
     /// Limits the forecasts and snapshots that are computed at once.
     pub computations: Turns,
 }
@@ -51,15 +53,10 @@ impl Surveyor {
     }
 }
 
-/// The latest survey that this node made as the placer. The lock is held during a refresh, so that readers
-/// wait for the new survey.
-#[derive(Default)]
-pub(crate) struct LastSurvey(Mutex<Option<Arc<Survey>>>);
-
 /// Returns the cached survey, refreshing it first if it is stale. Returns `None` if this node is not the
 /// placer.
 pub async fn fresh(surveyor: &Surveyor) -> Option<Arc<Survey>> {
-    let mut last = surveyor.last_survey.0.lock().await;
+    let mut last = surveyor.last_survey.lock().await;
     let is_fresh = match last.clone() {
         Some(survey) => surveyor.placer.read(move |core| survey.is_fresh(core, clock::now())).await?,
         None => false,

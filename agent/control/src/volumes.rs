@@ -6,7 +6,7 @@ use agent_member::{
     cell::Cell,
     handles::{Handles, node_handle::NodeHandle},
 };
-use agent_node::{runner::Containers, storage::volumes::Volumes};
+use agent_node::runner::Containers;
 use host::own_thread::in_own_thread;
 use model::{
     error::{ErrorCode, Refusal},
@@ -22,18 +22,12 @@ pub struct LocalVolumes {
     pub cell: Cell,
     node: NodeHandle,
     containers: Arc<Containers>,
-    volumes: Volumes,
 }
 
 impl LocalVolumes {
     /// Creates a handle to the volumes that `containers` mount.
     pub fn new(handles: &Handles, containers: Arc<Containers>) -> Self {
-        LocalVolumes {
-            cell: handles.cell.clone(),
-            node: handles.node.clone(),
-            volumes: containers.storage.volumes.clone(),
-            containers,
-        }
+        LocalVolumes { cell: handles.cell.clone(), node: handles.node.clone(), containers }
     }
 }
 
@@ -43,15 +37,16 @@ pub async fn find_or_remove_local(
     of: &VolumeSelector,
     remove: bool,
 ) -> Result<VolumeList, Refusal> {
+    let Containers { storage, bundles, .. } = &*local_volumes.containers;
     // Prevents a task from starting to use the volumes between the check and the removal.
-    let quiet = local_volumes.volumes.block_starts(&of.job.owner).await;
+    let quiet = storage.volumes.block_starts(&of.job.owner).await;
     let VolumeSelector { job, index, name } = of.clone();
     let owner = job.clone();
     let wanted = name.clone();
     let user = local_volumes.node.read(move |core| core.uses_volume(&owner, index, wanted.as_deref())).await;
     let user = user.ok_or_else(|| invalid("the agent is shutting down"))?;
-    let volumes = local_volumes.volumes.clone();
-    let bundles = local_volumes.containers.bundles.clone();
+    let volumes = storage.volumes.clone();
+    let bundles = bundles.clone();
     let done = in_own_thread(move || -> std::io::Result<_> {
         // This thread holds the guard, because it keeps running if the request is cancelled.
         let _quiet = quiet;
@@ -81,7 +76,7 @@ pub async fn find_or_remove_local(
         return Err(Refusal { code: ErrorCode::VolumeInUse, message, hint: Some(hint) });
     }
     if remove {
-        local_volumes.volumes.request_report();
+        storage.volumes.request_report();
     }
     Ok(found)
 }

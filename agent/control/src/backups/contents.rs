@@ -25,7 +25,7 @@ pub(super) fn left_out(backups: &Backups, VolumeKey { job: key, index }: &Volume
         _ => None,
     });
     let manifest = own_manifest(&spec.image, spec.pinned()).ok();
-    let image = manifest.and_then(|manifest| backups.images.store().image(&manifest).ok());
+    let image = manifest.and_then(|manifest| backups.containers.storage.images.store().image(&manifest).ok());
     let declared = mount_points(&image.map(|image| image.volumes).unwrap_or_default(), volumes);
     let of_image =
         declared.iter().map(|path| format!("{} (a volume that only the image declares)", path.display()));

@@ -298,7 +298,7 @@ impl Arrival {
             );
             let tenant = backups.cell.state().ceilings_of(&task.key.owner).map(|_| task.key.owner.as_str());
             for (name, digest) in images {
-                let images = backups.images.charged_to(tenant);
+                let images = backups.containers.storage.images.charged_to(tenant);
                 let fetched = images.prefetch(name, digest).await;
                 fetched.map_err(|why| {
                     failed(format_args!("{} cannot get the image {name}: {why}", backups.cell.own_name()))
