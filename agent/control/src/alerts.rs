@@ -8,10 +8,7 @@ pub(crate) mod proxy_limits;
 use std::sync::Arc;
 
 use agent_member::{
-    cell::Cell,
-    handles::{Handles, placer_handle::PlacerHandle},
-    identity::IdentityHandle,
-    journal::Journal,
+    cell::Cell, handles::placer_handle::PlacerHandle, identity::IdentityHandle, journal::Journal,
 };
 use agent_node::observe::metrics::{load::LoadSampler, task_metrics::Scraper};
 use model::error::Refusal;
@@ -24,34 +21,14 @@ pub(crate) use self::evaluate::run;
 
 /// What this node needs to evaluate alert rules and deliver alerts.
 pub struct Alerts {
-    cell: Cell,
-    journal: Journal,
-    identity: IdentityHandle,
-    placer: PlacerHandle,
-    surveyor: Arc<Surveyor>,
-    scraper: Arc<Scraper>,
-    loads: Arc<LoadSampler>,
-    hand_over: HandOver,
-}
-
-impl Alerts {
-    pub(crate) fn new(
-        handles: &Handles,
-        surveyor: Arc<Surveyor>,
-        scraper: Arc<Scraper>,
-        loads: Arc<LoadSampler>,
-    ) -> Self {
-        Alerts {
-            cell: handles.cell.clone(),
-            journal: handles.journal.clone(),
-            identity: handles.identity.clone(),
-            placer: handles.placer.clone(),
-            hand_over: Default::default(),
-            surveyor,
-            scraper,
-            loads,
-        }
-    }
+    pub(crate) cell: Cell,
+    pub(crate) journal: Journal,
+    pub(crate) identity: IdentityHandle,
+    pub(crate) placer: PlacerHandle,
+    pub(crate) surveyor: Arc<Surveyor>,
+    pub(crate) scraper: Arc<Scraper>,
+    pub(crate) loads: Arc<LoadSampler>,
+    pub(crate) hand_over: HandOver,
 }
 
 /// Handles a monitoring request from another node.

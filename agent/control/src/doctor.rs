@@ -16,7 +16,7 @@ use agent_core::{
 use agent_member::{
     cell::{Cell, peers::Peers},
     dir::read_json,
-    handles::{Handles, node_handle::NodeHandle, placer_handle::PlacerHandle},
+    handles::{node_handle::NodeHandle, placer_handle::PlacerHandle},
     identity::{Identity, IdentityHandle},
     journal::Journal,
 };
@@ -67,44 +67,21 @@ const MAX_UNAVAILABLE_VOLUMES: usize = 10;
 /// Examines this node, for `covey cell doctor` and for the periodic self-check.
 pub struct Examiner {
     pub cell: Cell,
-    journal: Journal,
-    identity: IdentityHandle,
-    node: NodeHandle,
-    placer: PlacerHandle,
-    containers: Arc<Containers>,
+    pub(crate) journal: Journal,
+    pub(crate) identity: IdentityHandle,
+    pub(crate) node: NodeHandle,
+    pub(crate) placer: PlacerHandle,
+    pub(crate) containers: Arc<Containers>,
     /// The endpoints of all jobs, as this node knows them.
     pub local_services: watch::Receiver<LocalServices>,
     pub traffic: Arc<ProxyTraffic>,
-    backups: Arc<Backups>,
-    recovery: Arc<Recovery>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) recovery: Arc<Recovery>,
     /// This node's last diagnosis. Sending `None` triggers an immediate self-check.
-    examined: watch::Sender<Option<NodeDiagnosis>>,
+    pub(crate) examined: watch::Sender<Option<NodeDiagnosis>>,
 }
 
 impl Examiner {
-    pub(crate) fn new(
-        handles: &Handles,
-        containers: Arc<Containers>,
-        local_services: watch::Receiver<LocalServices>,
-        traffic: Arc<ProxyTraffic>,
-        backups: Arc<Backups>,
-        recovery: Arc<Recovery>,
-    ) -> Self {
-        Examiner {
-            cell: handles.cell.clone(),
-            journal: handles.journal.clone(),
-            identity: handles.identity.clone(),
-            node: handles.node.clone(),
-            placer: handles.placer.clone(),
-            examined: Default::default(),
-            containers,
-            local_services,
-            traffic,
-            backups,
-            recovery,
-        }
-    }
-
     /// Triggers an immediate self-check.
     pub fn request_self_check(&self) {
         self.examined.send_replace(None);

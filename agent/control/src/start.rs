@@ -68,17 +68,31 @@ impl Control {
         };
         let traffic = scraper.proxy.clone();
         let loads = Arc::new(LoadSampler::new(handles.node.clone(), containers.clone(), scraper.clone()));
-        let alerts = Arc::new(Alerts::new(handles, surveyor.clone(), scraper, loads.clone()));
+        let alerts = Arc::new(Alerts {
+            cell: handles.cell.clone(),
+            journal: handles.journal.clone(),
+            identity: handles.identity.clone(),
+            placer: handles.placer.clone(),
+            surveyor: surveyor.clone(),
+            scraper,
+            loads: loads.clone(),
+            hand_over: Default::default(),
+        });
         let backups = Arc::new(Backups::new(handles, containers.clone(), surveyor, calls));
         let recovery = Arc::new(Recovery::new(handles, addr));
-        let examiner = Arc::new(Examiner::new(
-            handles,
+        let examiner = Arc::new(Examiner {
+            cell: handles.cell.clone(),
+            journal: handles.journal.clone(),
+            identity: handles.identity.clone(),
+            node: handles.node.clone(),
+            placer: handles.placer.clone(),
             containers,
             local_services,
             traffic,
-            backups.clone(),
-            recovery.clone(),
-        ));
+            backups: backups.clone(),
+            recovery: recovery.clone(),
+            examined: Default::default(),
+        });
         Control { alerts, backups, examiner, recovery, upgrades, domains, loads, logs }
     }
 }
