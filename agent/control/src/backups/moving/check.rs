@@ -116,7 +116,7 @@ pub(super) async fn choose_target(
     }
     reasons.truncate(MAX_REASONS);
     let reasons = if reasons.is_empty() { "no other node is alive".to_owned() } else { reasons.join("; ") };
-    let message = format_args!("no node can take {}/{}: {reasons}", volume_key.job, volume_key.index);
+    let message = format_args!("no node can take {volume_key}: {reasons}");
     Err(Refusal::conflict(message, "add a node, or make room on one"))
 }
 
@@ -141,11 +141,8 @@ impl Needs<'_> {
         let label =
             |key: &str| node.labels.get(key).map(String::as_str).or((key == "node").then_some(name.as_str()));
         if node.id == self.backups.cell.me() {
-            return Err(Refusal::new(
-                ErrorCode::Conflict,
-                format!("the volumes of {job}/{index} are on {name} already"),
-                None,
-            ));
+            let message = format!("the volumes of {job}/{index} are on {name} already");
+            return Err(Refusal::new(ErrorCode::Conflict, message, None));
         }
         if !node.state.is(NodeState::Alive) {
             return Err(does_not_answer(&self.backups.cell, node.id));
@@ -196,9 +193,8 @@ impl Needs<'_> {
             let limits: Resources = counted.map(|task| &task.job.template(task.index).request).sum();
             if let Some((resource, wanted, has)) = free.first_shortage(band, &limits) {
                 let message = format!(
-                    "{}/{} needs {} {}, and {} has room for {}",
-                    self.volume_key.job,
-                    self.volume_key.index,
+                    "{} needs {} {}, and {} has room for {}",
+                    self.volume_key,
                     resource_name(resource),
                     format_amount(resource, wanted),
                     node.name,

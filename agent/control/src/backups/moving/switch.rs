@@ -198,30 +198,20 @@ pub(super) fn refusal(
 fn record(switch: &Switch, backups: &Backups, ending: &Ending) {
     let source = backups.cell.own_name();
     let target = backups.cell.name(switch.to);
-    let event = match ending {
+    let text = match ending {
         Ending::Moved { warning, .. } => {
             let warning = warning.as_ref().map(|warning| format!("; {warning}")).unwrap_or_default();
-            of_job(
-                "volume_moved",
-                &switch.job,
-                format!("its volumes were moved from {source} to {target}{warning}"),
-            )
+            format!("its volumes were moved from {source} to {target}{warning}")
         }
-        Ending::Stayed { .. } => {
-            let text = format!("the move to {target} has failed, so its volumes stay on {source}");
-            of_job("move_failed", &switch.job, text)
-        }
-        Ending::SetAside => {
-            let text = format!(
-                "{source} was interrupted during the move to {target}; `covey volume ls` shows what it has kept"
-            );
-            of_job("move_failed", &switch.job, text)
-        }
+        Ending::Stayed { .. } => format!("the move to {target} has failed, so its volumes stay on {source}"),
+        Ending::SetAside => format!(
+            "{source} was interrupted during the move to {target}; `covey volume ls` shows what it has kept"
+        ),
         Ending::TargetLost(_) => {
-            let text =
-                format!("{target} failed while taking over the task; {source} keeps its older volumes");
-            of_job("move_failed", &switch.job, text)
+            format!("{target} failed while taking over the task; {source} keeps its older volumes")
         }
     };
+    let kind = if matches!(ending, Ending::Moved { .. }) { "volume_moved" } else { "move_failed" };
+    let event = of_job(kind, &switch.job, text);
     backups.journal.by(&switch.by, EventRecord { index: Some(switch.index), ..event });
 }

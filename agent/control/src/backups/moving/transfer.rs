@@ -323,16 +323,10 @@ impl Arrival {
         let feed = async {
             let mut chunk = vec![0; CHUNK_BYTES];
             loop {
-                match frame::read(incoming)
-                    .await
-                    .map_err(|why| connection_lost(&backups.cell, self.source, why))?
-                {
+                match frame::read(incoming).await.map_err(|why| self.lost(why))? {
                     Some(Upload::Data { bytes }) => {
                         let chunk = chunk.get_mut(..bytes as usize).ok_or_else(unexpected)?;
-                        incoming
-                            .read_exact(chunk)
-                            .await
-                            .map_err(|why| connection_lost(&backups.cell, self.source, why))?;
+                        incoming.read_exact(chunk).await.map_err(|why| self.lost(why))?;
                         if input.write_all(chunk).await.is_err() {
                             // `report` finds out why the process has ended.
                             return pending().await;
@@ -340,9 +334,7 @@ impl Arrival {
                     }
                     Some(Upload::Hurry) => process::set_weight(&cgroup, true),
                     Some(Upload::Install { generation }) => return Ok(generation),
-                    None => {
-                        return Err(connection_lost(&backups.cell, self.source, "it aborted the move"));
-                    }
+                    None => return Err(self.lost("it aborted the move")),
                 }
             }
         };
@@ -369,6 +361,10 @@ impl Arrival {
             why = report => return Err(why),
         };
         if is_complete { Ok(generation) } else { Err(failed("the copy is not complete")) }
+    }
+
+    fn lost(&self, why: impl std::fmt::Display) -> Refusal {
+        connection_lost(&self.backups.cell, self.source, why)
     }
 
     async fn install(&self, copy: &Path, generation: Generation) -> Result<(), Refusal> {
