@@ -10,8 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use agent_core::network::{
     domains::{
-        Domains,
-        orders::{self, ORDER_TIMEOUT_MS},
+        Domains, orders,
         proxy::{self, Change},
         sources::PROXY_PASSWORD,
     },
@@ -26,7 +25,7 @@ use agent_member::{
 };
 use agent_node::network::task_dns::SUFFIX;
 use host::clock;
-use ledger::{Certificate, Command, DomainStep, Expect, OrderFailure, ROOT, SecretKey};
+use ledger::{Certificate, Command, DomainStep, Expect, ROOT, SecretKey};
 use model::{
     error::{ErrorCode, Refusal},
     ids::JobKey,
@@ -35,7 +34,7 @@ use rcgen::KeyPair;
 use tokio::{
     sync::watch,
     task::spawn_blocking,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 
 use crate::errors::failed;
@@ -223,30 +222,26 @@ impl Keeper {
         // `maintain_proxy` creates the account key.
         let Some(account) = self.account()? else { return Ok(()) };
         self.propose(Command::Domain(name.into(), step)).await?;
-        let ordered =
-            timeout(Duration::from_millis(ORDER_TIMEOUT_MS), acme::order(&domains.settings, &account, name));
-        let late = || OrderFailure {
-            text: "the ACME server did not finish it in time".into(),
-            leads_elsewhere: false,
-        };
-        let (step, kind, text) = match ordered.await.unwrap_or_else(|_| Err(late())) {
+        match acme::order(&domains.settings, &account, name).await {
             Ok(acme::Issued { chain, key, from_ms, until_ms }) => {
                 let key = secrets::seal(&self.identity, key.as_bytes())?;
                 let server = domains.settings.acme().into();
-                let text = format!("{name} has a new certificate, until {}", clock::rfc3339(until_ms));
-                (
-                    DomainStep::Issued(Certificate { chain, key, server, from_ms, until_ms }),
-                    "certificate_issued",
-                    text,
-                )
+                self.store_issued(name, &job, Certificate { chain, key, server, from_ms, until_ms }).await
             }
             Err(failure) => {
                 let text = format!("{name} got no certificate: {}", failure.text);
-                (DomainStep::Failed(failure), "certificate_failed", text)
+                self.propose(Command::Domain(name.into(), DomainStep::Failed(failure))).await?;
+                self.journal.add(of_job("certificate_failed", &job, text));
+                Ok(())
             }
-        };
-        self.propose(Command::Domain(name.into(), step)).await?;
-        self.journal.add(of_job(kind, &job, text));
+        }
+    }
+
+    /// Commits a new certificate, and records an event for the job that has the name.
+    async fn store_issued(&self, name: &str, job: &JobKey, certificate: Certificate) -> Result<(), Refusal> {
+        let text = format!("{name} has a new certificate, until {}", clock::rfc3339(certificate.until_ms));
+        self.propose(Command::Domain(name.into(), DomainStep::Issued(certificate))).await?;
+        self.journal.add(of_job("certificate_issued", job, text));
         Ok(())
     }
 

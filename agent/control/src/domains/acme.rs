@@ -2,6 +2,7 @@
 
 use std::{error::Error, pin::Pin, time::Duration};
 
+use agent_core::network::domains::orders::ORDER_TIMEOUT_MS;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use host::clock;
@@ -17,6 +18,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem::PemObject as _},
     sign::CertifiedKey,
 };
+use tokio::time::timeout;
 
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
 const MAX_FAILURE_CHARS: usize = 400;
@@ -56,7 +58,9 @@ pub(super) async fn order(
     account: &KeyPair,
     name: &str,
 ) -> Result<Issued, OrderFailure> {
-    try_order(settings, account, name).await.map_err(|why| describe(&why))
+    let ordered = timeout(Duration::from_millis(ORDER_TIMEOUT_MS), try_order(settings, account, name)).await;
+    let ordered = ordered.unwrap_or_else(|_| Err("the ACME server did not finish it in time".into()));
+    ordered.map_err(|why| describe(&why))
 }
 
 /// A quick server has already tried the challenge when it confirms the request for it, and includes the result.

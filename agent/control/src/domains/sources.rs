@@ -45,12 +45,7 @@ impl Keeper {
         for (name, route) in domains.names() {
             let Some(due) = sources::due(domains, route, now_ms) else { continue };
             match self.obtain(domains, due, now_ms) {
-                Ok(certificate) => {
-                    let until = clock::rfc3339(certificate.until_ms);
-                    self.propose(Command::Domain(name.into(), DomainStep::Issued(certificate))).await?;
-                    let text = format!("{name} has a new certificate, until {until}");
-                    self.journal.add(of_job("certificate_issued", &route.job, text));
-                }
+                Ok(certificate) => self.store_issued(name, &route.job, certificate).await?,
                 Err(why) => {
                     let text = format!("{name} got no certificate: {}", why.message);
                     if !reported.contains(&text) {
