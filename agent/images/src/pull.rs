@@ -126,8 +126,7 @@ impl Images {
         text: &str,
         reference: &Reference,
     ) -> Result<(Digest, Option<Variants>), Refusal> {
-        let refused = |error: super::registry::RegistryError| Refusal::new(error.code(), error, None);
-        match self.registry_resolve(reference, &[ARCHITECTURE]).await.map_err(refused)? {
+        match self.registry_resolve(reference, &[ARCHITECTURE]).await? {
             Resolved::Manifest(digest) => Ok((digest, None)),
             Resolved::Index(index) => Ok((own_manifest(text, Pinned(&pin_index(&index)))?, Some(index))),
         }

@@ -13,7 +13,7 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Mutex,
     time::Duration,
 };
 
@@ -52,11 +52,8 @@ pub(crate) enum Order {
     RegistryFirst,
 }
 
-/// Access to registries, with credentials. Clones share their state.
-#[derive(Clone)]
-pub struct Registries(Arc<Inner>);
-
-struct Inner {
+/// Access to registries, with credentials.
+pub struct Registries {
     settings: Settings,
     roots: Vec<Certificate>,
     credentials: Credentials,
@@ -87,39 +84,39 @@ impl Registries {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let roots = settings.ca.iter().map(certificates).collect::<Result<Vec<_>, _>>()?;
         let credentials = Credentials::open(file, settings.auth_file.clone())?;
-        Ok(Registries(Arc::new(Inner {
+        Ok(Registries {
             settings,
             roots: roots.concat(),
             credentials,
             clients: Mutex::default(),
             silent_mirrors: Mutex::default(),
             failed: Mutex::default(),
-        })))
+        })
     }
 
     /// The image's reference, if its name has a registry.
     pub(crate) fn reference(&self, name: &str) -> Option<Reference> {
         let reference: Reference = name.parse().ok()?;
-        (!self.0.settings.endpoints(&reference).is_empty()).then_some(reference)
+        (!self.settings.endpoints(&reference).is_empty()).then_some(reference)
     }
 
     /// Whether the configuration lists the registries from which users may pull.
     pub(crate) fn has_allow_list(&self) -> bool {
-        self.0.settings.allow.is_some()
+        self.settings.allow.is_some()
     }
 
     /// The registry of an image, if only admins may pull from it.
     pub(crate) fn restricted(&self, name: &str) -> Option<String> {
-        Some(self.registry_host(&self.reference(name)?)).filter(|host| !self.0.settings.is_allowed(host))
+        Some(self.registry_host(&self.reference(name)?)).filter(|host| !self.settings.is_allowed(host))
     }
 
     /// The host of the reference's registry, for messages.
     pub(crate) fn registry_host(&self, reference: &Reference) -> String {
-        self.0.settings.registry(reference).unwrap_or_default().to_string()
+        self.settings.registry(reference).unwrap_or_default().to_string()
     }
 
     pub(crate) fn response_timeout(&self) -> Duration {
-        self.0.settings.response_timeout
+        self.settings.response_timeout
     }
 
     /// Fetches a manifest or an index, and verifies its digest if the reference has one.
@@ -159,23 +156,23 @@ impl Registries {
 
     /// The last failure for this blob, if the registry should not be asked again yet.
     pub(crate) fn recent_failure(&self, image: &str, digest: &Digest) -> Option<RegistryError> {
-        let mut failed = locked(&self.0.failed);
+        let mut failed = locked(&self.failed);
         failed.retain(|_, (until, _)| *until > Instant::now());
         failed.get(&(image.to_owned(), *digest)).map(|(_, error)| error.clone())
     }
 
     /// Forgets all failures, so that a user's new request reaches the registry.
     pub(crate) fn clear_failures(&self) {
-        locked(&self.0.failed).clear();
+        locked(&self.failed).clear();
     }
 
     pub(crate) fn note_failure(&self, image: &str, digest: &Digest, error: &RegistryError, quiet: Duration) {
-        locked(&self.0.failed).insert((image.to_owned(), *digest), (Instant::now() + quiet, error.clone()));
+        locked(&self.failed).insert((image.to_owned(), *digest), (Instant::now() + quiet, error.clone()));
     }
 
     /// Checks whether the registry accepts this user.
     pub(crate) async fn try_login(&self, registry: &str, login: &Login) -> Result<(), RegistryError> {
-        let endpoint = self.0.settings.endpoint(registry);
+        let endpoint = self.settings.endpoint(registry);
         let context = endpoint.context(String::new(), Some(login));
         let tried =
             async { self.with_timeout(self.client(&endpoint, Some(login.clone()))?.try_login()).await };
@@ -188,7 +185,7 @@ impl Registries {
 
     /// Adds credentials. For each registry the newest ones are kept. Returns whether anything changed.
     pub fn merge(&self, credentials: Vec<Credential>) -> Result<bool, CredentialsError> {
-        let changed = self.0.credentials.merge(credentials)?;
+        let changed = self.credentials.merge(credentials)?;
         if changed {
             self.clear_failures();
         }
@@ -197,26 +194,26 @@ impl Registries {
 
     /// Replaces all credentials in memory without writing them to disk. Used on workers.
     pub(crate) fn replace_credentials(&self, credentials: Vec<Credential>) {
-        if self.0.credentials.replace(credentials) {
+        if self.credentials.replace(credentials) {
             self.clear_failures();
         }
     }
 
     /// The hosts of an image's registry and of its mirrors.
     pub(crate) fn hosts_of(&self, name: &str) -> Vec<String> {
-        let endpoints = self.reference(name).map(|reference| self.0.settings.endpoints(&reference));
+        let endpoints = self.reference(name).map(|reference| self.settings.endpoints(&reference));
         endpoints.into_iter().flatten().map(|endpoint| endpoint.host).collect()
     }
 
     /// All credentials of the cell, including removed ones.
     pub fn credentials(&self) -> Vec<Credential> {
-        self.0.credentials.all()
+        self.credentials.all()
     }
 
     fn ordered_endpoints(&self, reference: &Reference, order: Order) -> Vec<Endpoint> {
-        let mut silent = locked(&self.0.silent_mirrors);
+        let mut silent = locked(&self.silent_mirrors);
         silent.retain(|_, until| *until > Instant::now());
-        let mut endpoints = self.0.settings.endpoints(reference);
+        let mut endpoints = self.settings.endpoints(reference);
         endpoints.sort_by_key(|endpoint| {
             endpoint.is_mirror() && (order == Order::RegistryFirst || silent.contains_key(&endpoint.host))
         });
@@ -233,7 +230,7 @@ impl Registries {
         let mut last = RegistryError::NoRegistry { image: reference.to_string() };
         for endpoint in self.ordered_endpoints(reference, order) {
             let is_mirror = endpoint.is_mirror();
-            let login = self.0.credentials.login_for(&endpoint.host);
+            let login = self.credentials.login_for(&endpoint.host);
             let context =
                 endpoint.context(reference.to_string(), login.as_ref().ok().and_then(Option::as_ref));
             let client =
@@ -254,7 +251,7 @@ impl Registries {
     }
 
     async fn with_timeout<T, F: Future<Output = Result<T, RequestFailure>>>(&self, request: F) -> F::Output {
-        let limit = self.0.settings.response_timeout;
+        let limit = self.settings.response_timeout;
         timeout(limit, request).await.unwrap_or(Err(RequestFailure::Timeout(limit)))
     }
 
@@ -263,17 +260,17 @@ impl Registries {
     fn note_mirror_failure(&self, host: &str, error: &RegistryError) {
         tracing::info!("a mirror has failed: {error}");
         if error.is_unreachable() {
-            locked(&self.0.silent_mirrors).insert(host.to_string(), Instant::now() + SILENT_MIRROR_INTERVAL);
+            locked(&self.silent_mirrors).insert(host.to_string(), Instant::now() + SILENT_MIRROR_INTERVAL);
         }
     }
 
     fn client(&self, endpoint: &Endpoint, login: Option<Login>) -> Result<Client, RequestFailure> {
-        let mut clients = locked(&self.0.clients);
+        let mut clients = locked(&self.clients);
         let key = (endpoint.host.clone(), endpoint.plain_http);
         if let Some(client) = clients.get(&key).filter(|client| client.login() == login.as_ref()) {
             return Ok(client.clone());
         }
-        let client = Client::new(endpoint, login, &self.0.roots, self.0.settings.response_timeout)?;
+        let client = Client::new(endpoint, login, &self.roots, self.settings.response_timeout)?;
         if clients.len() >= MAX_CLIENTS {
             clients.clear();
         }

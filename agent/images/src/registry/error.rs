@@ -3,7 +3,7 @@
 use std::{error::Error, io, path::PathBuf, time::Duration};
 
 use host::root_cause::root_cause;
-use model::error::ErrorCode;
+use model::error::{ErrorCode, Refusal};
 use serde::Deserialize;
 
 use super::credentials::CredentialsError;
@@ -76,6 +76,12 @@ impl RegistryError {
             RegistryError::UnusableImage { .. } => ErrorCode::Invalid,
             _ => ErrorCode::Unreachable,
         }
+    }
+}
+
+impl From<RegistryError> for Refusal {
+    fn from(error: RegistryError) -> Refusal {
+        Refusal::new(error.code(), error, None)
     }
 }
 

@@ -14,8 +14,7 @@ impl Images {
     /// Checks the credentials at the registry, and sends them to all nodes.
     pub async fn login(&self, registry: &str, login: Login) -> Result<RegistryLogin, Refusal> {
         let registry = host(registry)?;
-        let refused = |error: registry::RegistryError| Refusal::new(error.code(), error, None);
-        self.inner.registries.try_login(&registry, &login).await.map_err(refused)?;
+        self.inner.registries.try_login(&registry, &login).await?;
         let user = login.user.clone();
         self.change_login(registry, Some(login), user).await
     }

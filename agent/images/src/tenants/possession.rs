@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use crate::{
     Images, invalid, locked,
     names::variants::own_manifest,
-    registry::{DOCKER_HUB, Order, RegistryError, Resolved},
+    registry::{DOCKER_HUB, Order, Resolved},
 };
 
 /// The maximum number of remembered proofs.
@@ -31,10 +31,6 @@ const TRUSTED_REGISTRIES: [&str; 5] =
     [DOCKER_HUB, "ghcr.io", "mcr.microsoft.com", "public.ecr.aws", "registry.k8s.io"];
 /// How many blobs a trusted registry is asked for at once.
 const MAX_TRUSTED_REQUESTS: usize = 8;
-
-fn refused(error: RegistryError) -> Refusal {
-    Refusal::new(error.code(), error, None)
-}
 
 impl Images {
     /// Checks all variants of an image, with a timeout that suits a user who submits a job.
@@ -65,8 +61,7 @@ impl Images {
         let Some(owner) = self.owner.as_deref() else { return Ok(()) };
         let readable = self.readable_blobs(owner).await?;
         for manifest in manifests {
-            let document =
-                self.inner.registries.manifest(&reference.with_digest(manifest)).await.map_err(refused)?;
+            let document = self.inner.registries.manifest(&reference.with_digest(manifest)).await?;
             let mut blobs = blob_sizes(&document).map_err(invalid)?;
             if blobs.len() > MAX_BLOBS {
                 return Err(invalid(format!("{reference} has too many layers")));
@@ -112,8 +107,7 @@ impl Images {
         if locked(&self.inner.proven).contains(&key) {
             return Ok(());
         }
-        let mut download =
-            self.inner.registries.blob(reference, &digest, 0, Order::MirrorsFirst).await.map_err(refused)?;
+        let mut download = self.inner.registries.blob(reference, &digest, 0, Order::MirrorsFirst).await?;
         if self.is_trusted_registry(reference) {
             return Ok(());
         }
@@ -127,7 +121,7 @@ impl Images {
         let mut hasher = Hasher::default();
         let mut received = 0;
         while received < size {
-            let Some(chunk) = download.next_chunk().await.map_err(refused)? else { break };
+            let Some(chunk) = download.next_chunk().await? else { break };
             hasher.write_all(&chunk).map_err(invalid)?;
             received += chunk.len() as u64;
         }
