@@ -36,7 +36,7 @@ use crate::{
     repository::{Indexed, Repo, describe},
     scan::Attributes,
     space,
-    stage::{PAGE_BYTES, write_differences},
+    stage::{PAGE_BYTES, start_writeback, write_differences},
 };
 
 /// The number of restore threads. Most of them are waiting for the store at any time.
@@ -143,16 +143,7 @@ impl<'a> Writer<'a> {
             }
             let file = File::options().write(true).open(path)?;
             write_differences(&file, piece.offset, &data, &vec![0; data.len()])?;
-            // Start writeback now instead of leaving it all to the final flush.
-            // SAFETY: the descriptor is open.
-            unsafe {
-                libc::sync_file_range(
-                    file.as_raw_fd(),
-                    piece.offset as i64,
-                    data.len() as i64,
-                    libc::SYNC_FILE_RANGE_WRITE,
-                )
-            };
+            start_writeback(&file, piece.offset, data.len());
             Ok(())
         };
         write().map_err(Error::file("restore", piece.path))

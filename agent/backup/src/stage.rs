@@ -169,6 +169,13 @@ impl Stage {
     }
 }
 
+/// Starts writing a range to the disk, so that little is left for the final flush.
+pub(crate) fn start_writeback(file: &File, offset: u64, length: usize) {
+    let flags = libc::SYNC_FILE_RANGE_WRITE;
+    // SAFETY: the descriptor is open.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), offset as i64, length as i64, flags) };
+}
+
 /// Returns false if the whole range is a hole.
 fn has_data(file: &File, range: &Range<u64>) -> bool {
     match lseek(file.as_raw_fd(), range.start as i64, Whence::SeekData) {

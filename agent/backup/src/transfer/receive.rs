@@ -34,6 +34,7 @@ use crate::{
     Error, Result, parallel,
     scan::{Attributes, Source, path_of},
     space,
+    stage::start_writeback,
 };
 
 const PARKED_DIR: &str = "parked";
@@ -174,15 +175,7 @@ impl Receiver {
         let file = self.file()?;
         file.write_all_at(data, offset)?;
         if data.len() >= MIN_EAGER_BYTES {
-            // SAFETY: the descriptor is open.
-            unsafe {
-                libc::sync_file_range(
-                    file.as_raw_fd(),
-                    offset as i64,
-                    data.len() as i64,
-                    libc::SYNC_FILE_RANGE_WRITE,
-                )
-            };
+            start_writeback(file, offset, data.len());
         }
         Ok(())
     }
