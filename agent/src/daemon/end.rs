@@ -102,16 +102,7 @@ impl End {
 
 impl Running {
     pub(super) async fn end(self, end: End) -> Result<(), AgentError> {
-        let Running {
-            dir,
-            record: _locked,
-            discovery: service_discovery,
-            driver,
-            handles,
-            containers,
-            dev,
-            ..
-        } = self;
+        let Running { dir, record: _locked, driver, handles, containers, dev, .. } = self;
         let Handles { node, cell, journal, .. } = &handles;
         let me = cell.me();
         let store = &containers.store;
@@ -139,7 +130,7 @@ impl Running {
             let _ = spawn_blocking(move || driver.leave()).await;
         }
         if !stays || !containers.has_tasks() {
-            service_discovery.abort();
+            self.discovery.abort();
             let containers = containers.clone();
             let data = dir.path().to_path_buf();
             let cleared = spawn_blocking(move || {

@@ -38,29 +38,14 @@ impl Agent {
         ends: UnboundedSender<End>,
     ) -> (Running, Ready) {
         let Opened { time, dir, listener, mut driver, inbox, copy, addr, .. } = opened;
-        let Agent {
-            https_port,
-            node: node_loop,
-            withdrawals,
-            first,
-            placer,
-            handles,
-            containers,
-            scraper,
-            local_services,
-            audit,
-            control,
-            server,
-            left,
-            report,
-        } = self;
+        let Agent { handles, containers, local_services, audit, control, server, report, .. } = self;
         let Handles { node, cell, journal, identity, .. } = &handles;
         let is_removed = identity.identity().removed.is_some();
         let record = orphans::record::write(cell.me(), dir.path());
         let record = record.map_err(|error| {
             journal.warn(format!("cannot record in /run where this node's data is: {error}; if the directory is deleted while the agent is down, its packet rules stay"));
         });
-        let tasks = node_loop.snapshots();
+        let tasks = self.node.snapshots();
 
         let range = config.service_range;
         let mut reserved_ports = config.reserved_ports.clone();
@@ -74,9 +59,9 @@ impl Agent {
         };
         let discovery = Discovery::new(containers.clone(), node.clone(), journal.clone(), settings);
         let discovery =
-            supervisor.spawn("service discovery", discovery.run(local_services.clone(), withdrawals));
-        supervisor.spawn("node", node_loop.run(first, inbox));
-        supervisor.spawn("placer", placer.run());
+            supervisor.spawn("service discovery", discovery.run(local_services.clone(), self.withdrawals));
+        supervisor.spawn("node", self.node.run(self.first, inbox));
+        supervisor.spawn("placer", self.placer.run());
         let routed = containers.clone();
         let restore_routes = move || routed.networks.restore();
         supervisor.spawn("mesh", containers.mesh.clone().maintain(cell.clone(), restore_routes));
@@ -107,7 +92,7 @@ impl Agent {
         agent_images::start(supervisor, &handles, &storage.images, config.collect, leftovers);
         let parts = agent_node::Parts {
             containers: containers.clone(),
-            scraper,
+            scraper: self.scraper,
             tasks,
             local_services: local_services.clone(),
             devices: devices::Sources::new(&config.devices, &config.capacity),
@@ -146,7 +131,7 @@ impl Agent {
             server: server.clone(),
         };
         supervisor.spawn("streams", streams::serve(arrived, Arc::new(streams)));
-        let requests = agent_server::start(supervisor, server, listener, https_port);
+        let requests = agent_server::start(supervisor, server, listener, self.https_port);
 
         journal.node("agent_started", format!("covey {} started", upgrades::version()));
         if is_removed {
@@ -164,7 +149,7 @@ impl Agent {
             handles,
             containers,
             upgrades,
-            left,
+            left: self.left,
             dev: config.dev,
         };
         (running, report)
