@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use agent_member::{cell::Cell, handles::placer_handle::PlacerHandle};
+use futures_util::future::join_all;
 use ledger::Command;
-use tokio::{task::JoinSet, time::sleep};
+use tokio::time::sleep;
 
 /// The minimum time between two checks. It also limits how fast a worker can add entries to the ledger.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,12 +35,9 @@ pub(crate) async fn assign(cell: Cell, placer: PlacerHandle) {
                 reports.filter(|(node, report)| ledger.is_network_news(*node, report)).take(MAX_ENTRIES);
             news.map(|(node, report)| Command::Network { node, report: report.clone() }).collect::<Vec<_>>()
         });
-        let mut proposals = JoinSet::new();
-        for command in commands.await.unwrap_or_default() {
-            let cell = cell.clone();
-            proposals.spawn(async move { cell.propose(command).await });
-        }
-        for error in proposals.join_all().await.into_iter().filter_map(Result::err) {
+        let commands = commands.await.unwrap_or_default();
+        let proposals: Vec<_> = commands.into_iter().map(|command| cell.propose(command)).collect();
+        for error in join_all(proposals).await.into_iter().filter_map(Result::err) {
             tracing::debug!("cannot record the network of a node; the next check retries: {error}");
             changed.mark_changed();
         }

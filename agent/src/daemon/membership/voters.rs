@@ -15,15 +15,13 @@ use agent_member::{
     join::certificates::hand_authority,
     journal::{Journal, of_node},
 };
+use futures_util::future::join_all;
 use gossip::tls::{Key, Verify};
 use host::{clock, sync::locked, ticks::tick};
 use ledger::{Answer, Command, Ledger};
 use model::ids::NodeId;
 use placement::voters::{Unresponsive, VoterStep};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 use wire::PublicKey;
 
 use super::voter_speed::SharedSpeeds;
@@ -191,14 +189,9 @@ async fn note_members(cell: &Cell, own_key: Option<&PublicKey>) {
     let moved: Vec<Command> = moved.collect();
     drop(state);
     for batch in moved.chunks(MAX_ADDRESS_ENTRIES) {
-        let mut proposals = JoinSet::new();
-        for command in batch {
-            let cell = cell.clone();
-            let command = command.clone();
-            // A failed proposal is retried at the next check.
-            proposals.spawn(async move { drop(cell.propose(command).await) });
-        }
-        proposals.join_all().await;
+        let proposals: Vec<_> = batch.iter().map(|command| cell.propose(command.clone())).collect();
+        // A failed proposal is retried at the next check.
+        join_all(proposals).await;
     }
 }
 
