@@ -100,7 +100,7 @@ impl Agent {
             capacity: config.capacity.clone(),
             orphan_cleanup: lasting_dir,
         };
-        let Control { examiner, upgrades, backups, recovery, .. } = control;
+        let Control { examiner, upgrades, .. } = control.clone();
         let request_self_check = move || examiner.request_self_check();
         let disk =
             failed_disk::watch(config.data.clone(), node.clone(), cell.clone(), request_self_check.clone());
@@ -122,10 +122,8 @@ impl Agent {
             local_services,
             audit,
             images: storage.images.clone(),
-            upgrades: upgrades.clone(),
-            backups,
+            control,
             mirrors: containers.mirrors.clone(),
-            recovery,
             workers: Workers::new(&handles, storage.images.clone()),
             reach_reports: reach::ReachReports::default(),
             server: server.clone(),

@@ -5,11 +5,7 @@ pub(crate) mod session_stream;
 
 use std::sync::Arc;
 
-use agent_control::{
-    backups::{self, Backups},
-    recovery::{self, Recovery},
-    upgrades::{Upgrades, transfer},
-};
+use agent_control::{Control, backups, recovery, upgrades::transfer};
 use agent_core::network::services::LocalServices;
 use agent_images::Images;
 use agent_member::{
@@ -56,10 +52,8 @@ pub(super) struct Streams {
     pub(super) local_services: watch::Receiver<LocalServices>,
     pub(super) audit: Audit,
     pub(super) images: Images,
-    pub(super) upgrades: Arc<Upgrades>,
-    pub(super) backups: Arc<Backups>,
+    pub(super) control: Control,
     pub(super) mirrors: Mirrors,
-    pub(super) recovery: Arc<Recovery>,
     pub(super) workers: Workers,
     pub(super) reach_reports: ReachReports,
     pub(super) server: Arc<Server>,
@@ -123,7 +117,7 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, streams: Arc<Strea
 async fn answer(from: NodeId, kind: StreamKind, stream: Stream, streams: Arc<Streams>) {
     let cell = &streams.cell;
     if !cell.is_admitted(from) {
-        streams.recovery.met_stranger(from);
+        streams.control.recovery.met_stranger(from);
     }
     if !cell.await_member(from).await {
         return tracing::debug!(
@@ -199,7 +193,7 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
             ledger_copy::answer_part(stream, cell, from, generation, after, wait_ms).await;
         }
         PeerRequest::PullLedger { after, wait_ms, level, generation, changed_ms } => {
-            streams.recovery.saw(cell, from, generation);
+            streams.control.recovery.saw(cell, from, generation);
             let copy =
                 changed_ms.map(|changed_ms| NewerCopy { node: from, generation, applied: after, changed_ms });
             if let Err(refusal) = check_copy(streams, copy) {
@@ -227,8 +221,8 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
 }
 
 async fn dispatch_occasional(from: NodeId, request: PeerRequest, stream: Stream, streams: &Streams) {
-    let Streams { cell, identity, upgrades, .. } = streams;
-    let images = &streams.images;
+    let Streams { cell, identity, images, control, .. } = streams;
+    let upgrades = &control.upgrades;
     let history = streams.journal.history();
     let answer = match request {
         // These write to the stream themselves.
@@ -242,12 +236,12 @@ async fn dispatch_occasional(from: NodeId, request: PeerRequest, stream: Stream,
         PeerRequest::Upgrade(UpgradeRequest::Binary { digest }) => {
             return transfer::send(&upgrades.binaries, &digest, stream).await;
         }
-        PeerRequest::Backup(request) => return backups::serve(&streams.backups, from, request, stream).await,
+        PeerRequest::Backup(request) => return backups::serve(&control.backups, from, request, stream).await,
         // The remaining requests get a single response message.
         PeerRequest::Worker(request) => workers::answer(&streams.workers, from, request).await,
         PeerRequest::Mirror(request) => streams.mirrors.answer(from, request).await.map(PeerResponse::Mirror),
         PeerRequest::Latency => Ok(PeerResponse::Latency(voter_speed::own_latency(cell))),
-        PeerRequest::Recovery(request) => recovery::answer(&streams.recovery, from, request).await,
+        PeerRequest::Recovery(request) => recovery::answer(&control.recovery, from, request).await,
         PeerRequest::Upgrade(UpgradeRequest::Switch { id }) => Ok(PeerResponse::Switch(upgrades.switch(id))),
         PeerRequest::Upgrade(UpgradeRequest::KnownLevel) => {
             Ok(PeerResponse::KnownLevel(upgrades.known_since.now()))
