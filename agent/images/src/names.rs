@@ -245,11 +245,8 @@ impl Images {
         let theirs = names.iter().filter_map(|(_, name)| Some((name.set_ms, checked(name.pinned())?)));
         let order = |(set_ms, image): &(u64, String)| (*set_ms, Pinned(image).is_index(), image.clone());
         theirs.chain(here).max_by_key(order).ok_or_else(|| {
-            Refusal::new(
-                ErrorCode::NotFound,
-                format_args!("no node has an image named {reference}{asked}"),
-                None,
-            )
+            let message = format!("no node has an image named {reference}{asked}");
+            Refusal::new(ErrorCode::NotFound, message, None)
         })
     }
 

@@ -186,12 +186,9 @@ fn databases_in_memory(
     let created = oci::container::delete_tree(&path)
         .and_then(|()| private_files::create_directory(&path))
         .and_then(|()| fs::copy(dir.join("agent.redb"), path.join("agent.redb")));
-    match created {
-        Ok(_) => Ok(Some(path)),
-        Err(source) => {
-            Err(AgentError::Io { what: "copy the task records from the failed disk to", path, source })
-        }
-    }
+    let what = "copy the task records from the failed disk to";
+    created.map_err(|source| AgentError::Io { what, path: path.clone(), source })?;
+    Ok(Some(path))
 }
 
 /// Opens the ledger. A damaged ledger is quarantined if other nodes have its entries; the node then does not

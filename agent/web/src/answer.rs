@@ -81,11 +81,8 @@ async fn log(mut replies: Replies) -> Result<Value, Refusal> {
         bytes += part.text.len() + size_of::<LogPart>();
         if bytes > MAX_LOG_BYTES {
             let message = format!("the log is larger than {} MiB", MAX_LOG_BYTES >> 20);
-            return Err(Refusal::new(
-                ErrorCode::TooLarge,
-                message,
-                Some("use `tail`, `since_ms` or `follow`"),
-            ));
+            let hint = "use `tail`, `since_ms` or `follow`";
+            return Err(Refusal::new(ErrorCode::TooLarge, message, Some(hint)));
         }
         items.push(part);
     }

@@ -181,11 +181,8 @@ async fn read_counted(
     let text = read(headers, body, api::MAX_JSON_BYTES).await?;
     let bytes = parsed_bytes(&text);
     if bytes > api::MAX_PARSED_BYTES {
-        return Err(Refusal::new(
-            ErrorCode::TooLarge,
-            "the body has too many values",
-            Some("send less at a time"),
-        ));
+        let message = "the body has too many values";
+        return Err(Refusal::new(ErrorCode::TooLarge, message, Some("send less at a time")));
     }
     let memory = account.reserve(bytes)?;
     Ok((Input::from_body(&text)?, memory))
@@ -195,11 +192,8 @@ async fn read(headers: &HeaderMap, body: Body, most: usize) -> Result<axum::body
     let text = timeout(READ_TIMEOUT, to_bytes(body, most)).await;
     let text = text.map_err(|_| invalid(format_args!("the body did not arrive within {READ_TIMEOUT:?}")))?;
     let too_large = |_| {
-        Refusal::new(
-            ErrorCode::TooLarge,
-            format!("the body is incomplete, or is larger than {most} bytes"),
-            None,
-        )
+        let message = format!("the body is incomplete, or is larger than {most} bytes");
+        Refusal::new(ErrorCode::TooLarge, message, None)
     };
     let text = text.map_err(too_large)?;
     let kind = header(headers, "content-type").and_then(|kind| kind.split(';').next()).unwrap_or_default();
