@@ -8,7 +8,7 @@ use agent_node::{
     machine,
     storage::volumes::{Hold, relative_path},
 };
-use api::{EventRecord, backups::FilesRequest};
+use api::{EventRecord, backups::FilesRequest, documents::backups::Backup};
 use backup::{Outcome, Request, Restore, Save, Work};
 use host::private_files;
 use model::{
@@ -133,10 +133,9 @@ pub(super) async fn is_in_use(backups: &Backups, key: &VolumeKey) -> Result<bool
 }
 
 /// The refusal of a restore because a task on the node named `node` uses the volumes.
-pub(super) fn in_use(VolumeKey { job, index }: &VolumeKey, node: &str) -> Refusal {
-    let hint =
-        format!("covey stop {job}/{index} ends the task; after the restore: covey restart {job}/{index}");
-    Refusal::conflict(format_args!("a task on {node} uses the volumes of {job}/{index}"), &hint)
+pub(super) fn in_use(key: &VolumeKey, node: &str) -> Refusal {
+    let hint = format!("covey stop {key} ends the task; after the restore: covey restart {key}");
+    Refusal::conflict(format_args!("a task on {node} uses the volumes of {key}"), &hint)
 }
 
 /// The refusal of a restore that would overwrite existing volumes.
@@ -181,7 +180,10 @@ impl LocalStep {
             Step::Restore { backup, generation, replace } => {
                 self.check_replaceable(*replace).await?;
                 let into = work.join("new");
-                let outcome = self.fetch(Restore { backup: backup.clone(), into: into.clone() }).await?;
+                let store = store::open(&self.backups).await?;
+                empty_dir(&into).await?;
+                let restore = Restore { backup: backup.clone(), into: into.clone() };
+                let outcome = self.process(store, Work::Restore(restore)).await?;
                 self.replace(&into, *generation, *replace).await?;
                 outcome
             }
@@ -293,12 +295,6 @@ impl LocalStep {
         ran.map_err(|why| failed(format_args!("before_backup has failed: {why}")))
     }
 
-    async fn fetch(&self, restore: Restore) -> Result<Outcome, Refusal> {
-        let store = store::open(&self.backups).await?;
-        empty_dir(&restore.into).await?;
-        self.process(store, Work::Restore(restore)).await
-    }
-
     /// The mirror of the volumes, if this node has its primary.
     fn primary_here(&self) -> Option<MirrorId> {
         let ledger = self.backups.cell.state();
@@ -311,10 +307,9 @@ impl LocalStep {
             return Err(in_use(&self.index, &self.backups.cell.own_name()));
         }
         if !replace && (self.primary_here().is_some() || self.origin().await?.is_some()) {
-            Err(already_exists(&self.index, &self.backups.cell.own_name()))
-        } else {
-            Ok(())
+            return Err(already_exists(&self.index, &self.backups.cell.own_name()));
         }
+        Ok(())
     }
 
     async fn replace(&self, new: &Path, generation: Generation, replace: bool) -> Result<(), Refusal> {
@@ -354,14 +349,11 @@ impl LocalStep {
                 event
             }
             (Step::Save, Err(why)) => of_job("backup_failed", job, format!("no backup was made: {why}")),
-            (Step::Restore { .. }, Ok(BackupResponse::Copied { backup, .. })) => of_job(
-                "volume_restored",
-                job,
-                format!(
-                    "its volumes were restored to their state at {} (backup {:.8})",
-                    backup.time, backup.id
-                ),
-            ),
+            (Step::Restore { .. }, Ok(BackupResponse::Copied { backup, .. })) => {
+                let Backup { time, id, .. } = backup;
+                let text = format!("its volumes were restored to their state at {time} (backup {id:.8})");
+                of_job("volume_restored", job, text)
+            }
             _ => return,
         };
         event.by = self.by.as_ref().map(|by| by.name().into());

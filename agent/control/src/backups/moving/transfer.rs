@@ -125,10 +125,8 @@ impl<'a> Transfer<'a> {
         to: NodeId,
     ) -> Result<Transfer<'a>, Refusal> {
         let turn = backups.moves.take(&step::repository(volume_key)).await;
-        let request = PeerRequest::Backup(BackupRequest::Receive {
-            job: volume_key.job.clone(),
-            index: volume_key.index,
-        });
+        let VolumeKey { job, index } = volume_key;
+        let request = PeerRequest::Backup(BackupRequest::Receive { job: job.clone(), index: *index });
         let begun = timeout(SILENCE_TIMEOUT, backups.cell.peers.begin(to, &request)).await;
         let begun = begun.map_err(|_| connection_lost(&backups.cell, to, "it does not answer"))?;
         let mut stream =
@@ -137,7 +135,7 @@ impl<'a> Transfer<'a> {
             return Err(unexpected());
         }
         let hold = step::hold_contents(backups, volume_key).await?;
-        let source = backups.volumes.index_dir(&volume_key.job, volume_key.index);
+        let source = backups.volumes.index_dir(job, *index);
         let (sender, pipes) = Copier::start(backups, SEND_SUBCOMMAND, &source, volume_key).await?;
         Ok(Transfer { backups, to, stream, sender, pipes, _turn: turn, _hold: hold })
     }
