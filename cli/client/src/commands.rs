@@ -34,7 +34,7 @@ use self::{
 use crate::{
     args::{
         self, Cli, Global, Verb,
-        jobs::stack::Stack,
+        jobs::{stack::Stack, targets::Targets},
         nouns::{Cell, Job, Node, Report, Task, User},
     },
     context::{LOCAL, endpoint::Endpoint},
@@ -221,20 +221,23 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Join(_) => "join the cell".into(),
         Verb::Dev => "start a development cell".into(),
         Verb::Run(args) => args.action(),
-        Verb::Ps(args) => args.action(),
-        Verb::Show(args) => args.action(),
-        Verb::Logs(args) => args.action(),
+        Verb::Ps(_) => "list jobs".into(),
+        Verb::Show(args) => format!("show {}", args.targets),
+        Verb::Logs(args) => format!("show the logs of {}", args.targets),
         Verb::Exec(args) => args.action(),
-        Verb::Why(args) => args.action(),
-        Verb::Diff(args) => args.action(),
-        Verb::Set(args) => args.action(),
-        Verb::Scale(args) => args.action(),
-        Verb::Restart(args) => args.action(),
-        Verb::Rollback(args) => args.action(),
-        Verb::Start(args) => args.action(),
-        Verb::Stop(args) => args.action(),
-        Verb::Rm(args) => args.action(),
-        Verb::Wait(args) => args.action(),
+        Verb::Why(args) if args.fit => "show what fits".into(),
+        Verb::Why(args) if args.targets.is_empty() => "show the problems of the cell".into(),
+        Verb::Why(args) => format!("show why {} does not run", args.targets),
+        Verb::Diff(_) => "show what would change".into(),
+        Verb::Set(args) => describe_change("change", args.split().ok()),
+        Verb::Scale(args) => describe_change("scale", args.split().ok()),
+        Verb::Restart(args) => format!("restart {}", args.targets),
+        Verb::Rollback(args) => describe_change("roll back", args.split().ok()),
+        Verb::Start(args) => format!("start {}", args.targets),
+        Verb::Stop(args) => format!("stop {}", args.targets),
+        Verb::Rm(args) if args.targets.is_empty() => "remove jobs".into(),
+        Verb::Rm(args) => format!("remove {}", args.targets),
+        Verb::Wait(args) => format!("wait for {}", args.targets),
         Verb::Ui(args) if args.end => "revoke the HTTP API keys".into(),
         Verb::Ui(_) => "open the page and the HTTP API".into(),
         Verb::Login(_) => "log in".into(),
@@ -248,6 +251,14 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Cell(verb) => describe_cell(verb),
         Verb::User(verb) => describe_user(verb),
         Verb::Report(verb) => describe_report(verb),
+    }
+}
+
+/// Names the targets of a change, if its arguments could be split into targets and values.
+fn describe_change<T>(verb: &str, split: Option<(Targets, T)>) -> String {
+    match split {
+        Some((targets, _)) if !targets.is_empty() => format!("{verb} {targets}"),
+        _ => format!("{verb} jobs"),
     }
 }
 

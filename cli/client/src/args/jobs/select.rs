@@ -30,13 +30,6 @@ pub(crate) struct Stop {
     pub(crate) here: bool,
 }
 
-impl Stop {
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        format!("stop {}", self.targets)
-    }
-}
-
 /// Remove jobs or stacks
 ///
 /// The jobs of a stack or a file are stopped first, and removed once their containers have exited. A job that you name or
@@ -62,13 +55,6 @@ pub(crate) struct Rm {
     pub(crate) wait: WaitOptions,
 }
 
-impl Rm {
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        if self.targets.is_empty() { "remove jobs".to_owned() } else { format!("remove {}", self.targets) }
-    }
-}
-
 /// Restart jobs, tasks or stacks
 ///
 /// Each task is stopped as by `covey stop`, and started again on the same node with the same image and settings.
@@ -87,13 +73,6 @@ pub(crate) struct Restart {
     pub(crate) wait: WaitOptions,
 }
 
-impl Restart {
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        format!("restart {}", self.targets)
-    }
-}
-
 /// Start stopped jobs, tasks or stacks
 ///
 /// You need no file: a job starts with the definition, count, images and volumes that it had. Jobs wait for the jobs that
@@ -107,13 +86,6 @@ pub(crate) struct Start {
     pub(crate) targets: Targets,
     #[command(flatten)]
     pub(crate) wait: WaitOptions,
-}
-
-impl Start {
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        format!("start {}", self.targets)
-    }
 }
 
 /// Change the number of tasks of a job
@@ -150,14 +122,6 @@ impl Scale {
         let count: u32 = number(count)
             .map_err(|why| format!("the last argument, `{count}`, {why} (example: covey scale web 3)"))?;
         Ok((Targets::of_jobs(names, self.selector.as_ref())?, Some(count)))
-    }
-
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        match self.split() {
-            Ok((targets, _)) if !targets.is_empty() => format!("scale {targets}"),
-            _ => "scale jobs".to_owned(),
-        }
     }
 }
 

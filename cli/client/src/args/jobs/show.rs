@@ -25,13 +25,6 @@ pub(crate) struct Ps {
     pub(crate) wide: Wide,
 }
 
-impl Ps {
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        "list jobs".into()
-    }
-}
-
 /// Show jobs with their tasks and definition, or single tasks
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey show web\n  covey show web/0\n  covey show web --toml")]
@@ -45,11 +38,4 @@ pub(crate) struct Show {
     /// Show the environment variables with their values
     #[arg(long)]
     pub(crate) show_env: bool,
-}
-
-impl Show {
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        format!("show {}", self.targets)
-    }
 }

@@ -48,14 +48,6 @@ impl Rollback {
         let names = &self.words[..self.words.len() - usize::from(to.is_some())];
         Ok((Targets::of_jobs(names, self.selector.as_ref())?, to))
     }
-
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        match self.split() {
-            Ok((targets, _)) if !targets.is_empty() => format!("roll back {targets}"),
-            _ => "roll back jobs".to_owned(),
-        }
-    }
 }
 
 /// Parses a version number, written as `4` or `v4`.
@@ -99,11 +91,6 @@ impl Diff {
         };
         let (files, names): (Vec<String>, Vec<String>) = self.words.iter().cloned().partition(is_file);
         Ok((files, Targets::of_jobs(&names, self.selector.as_ref())?))
-    }
-
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        "show what would change".into()
     }
 }
 
@@ -152,14 +139,6 @@ impl Set {
             values.push(DocumentOverride::positional(word).map_err(|why| format!("`{word}`: {why}"))?);
         }
         Ok((Targets::of_jobs(names, self.selector.as_ref())?, values))
-    }
-
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        match self.split() {
-            Ok((targets, _)) if !targets.is_empty() => format!("change {targets}"),
-            _ => "change jobs".to_owned(),
-        }
     }
 }
 

@@ -37,13 +37,6 @@ pub(crate) enum Condition {
     Gone,
 }
 
-impl Wait {
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        format!("wait for {}", self.targets)
-    }
-}
-
 // The arguments of `resume`, `promote` and `abort`.
 #[derive(Debug, Args)]
 pub(crate) struct Proceed {

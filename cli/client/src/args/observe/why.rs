@@ -22,16 +22,3 @@ pub(crate) struct Why {
     #[arg(long, conflicts_with_all = ["names", "selector"])]
     pub(crate) fit: bool,
 }
-
-impl Why {
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        if self.fit {
-            "show what fits".into()
-        } else if self.targets.is_empty() {
-            "show the problems of the cell".into()
-        } else {
-            format!("show why {} does not run", self.targets)
-        }
-    }
-}

@@ -51,10 +51,3 @@ pub(crate) struct Logs {
     #[arg(long, conflicts_with = "previous")]
     pub(crate) access: bool,
 }
-
-impl Logs {
-    /// Completes "cannot …" in error messages.
-    pub(crate) fn action(&self) -> String {
-        format!("show the logs of {}", self.targets)
-    }
-}
