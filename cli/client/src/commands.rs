@@ -18,7 +18,10 @@ mod waiting;
 
 use std::{env, path::PathBuf};
 
-use api::{SOCKET, calls};
+use api::{
+    SOCKET,
+    calls::{self, WorkerChange},
+};
 use ledger::UpdateVerb;
 use serde_json::json;
 use tokio::task::yield_now;
@@ -321,7 +324,15 @@ async fn request_node(verb: Node, session: &Session) -> Result<(), Failure> {
         Node::Drain(args) => drain::drain(args, session).await,
         Node::Undrain { name } => drain::undrain(name, session).await,
         Node::Leave(args) => node::leave(args, session).await,
-        Node::Manage(verb) => node::node(verb, session).await,
+        Node::Rm { name, force } => node::remove(name, force, session).await,
+        Node::Promote { name } => node::role(name, WorkerChange::Promote, session).await,
+        Node::Demote { name } => node::role(name, WorkerChange::Demote, session).await,
+        Node::Capacity { name, capacity } => {
+            node::role(name, WorkerChange::Capacity(capacity.0), session).await
+        }
+        Node::Prune { name } => node::prune(name, session).await,
+        Node::LogLevel { name, level } => node::set_log_level(name, level, session).await,
+        Node::Shutdown => node::shut_down(session).await,
     }
 }
 
@@ -335,7 +346,13 @@ fn describe_node(verb: &Node) -> String {
         Node::Drain(args) => format!("drain node {}", args.name),
         Node::Undrain { name } => format!("undrain node {name}"),
         Node::Leave(_) => "leave the cell".into(),
-        Node::Manage(verb) => node::describe(verb),
+        Node::Rm { name, .. } => format!("remove node {name}"),
+        Node::Promote { name } => format!("promote {name}"),
+        Node::Demote { name } => format!("demote {name}"),
+        Node::Capacity { name, .. } => format!("set the capacity of {name}"),
+        Node::Shutdown => "prepare the shutdown of this node".into(),
+        Node::LogLevel { name, .. } => format!("set the log level of {name}"),
+        Node::Prune { .. } => "stop orphaned containers".into(),
     }
 }
 
@@ -343,14 +360,15 @@ async fn request_cell(verb: Cell, session: &Session) -> Result<(), Failure> {
     match verb {
         // `run` handles this: it sends no request.
         Cell::Context { .. } => Ok(()),
-        Cell::Show => cell::cell(None, session).await,
+        Cell::Show => session.out.print(&session.ask(calls::ShowCell {}).await?, output::cell),
         Cell::Alert(args) => alerts::alert(args, session).await,
         Cell::Snapshot(args) => backups::snapshot(args, session).await,
         Cell::Recover(args) => recovery::recover(args, session).await,
         Cell::Upgrade(args) => upgrades::upgrade(args, session).await,
         Cell::Ca => cell::site_authority(session).await,
         Cell::Doctor => show::doctor(session).await,
-        Cell::Manage(verb) => cell::cell(Some(verb), session).await,
+        Cell::Set { settings } => cell::set(settings, session).await,
+        Cell::Rotate(args) => cell::rotate(args, session).await,
         Cell::Freeze(args) => {
             let call = calls::Freeze { for_ms: args.length.map(|it| it.millis()) };
             session.show(call, output::freeze_changed).await
@@ -368,7 +386,8 @@ fn describe_cell(verb: &Cell) -> String {
         Cell::Snapshot(args) => backups::describe(args).into(),
         Cell::Recover(args) => args.action().into(),
         Cell::Upgrade(args) => args.action().into(),
-        Cell::Manage(args) => cell::describe(args).into(),
+        Cell::Set { .. } => "change the cell's settings".into(),
+        Cell::Rotate(_) => "rotate the cell's authority".into(),
         Cell::Freeze(_) => "freeze the cell".into(),
         Cell::Thaw => "end the freeze".into(),
         Cell::Ca => "print the root certificate".into(),
@@ -382,7 +401,9 @@ fn describe_cell(verb: &Cell) -> String {
 async fn request_user(verb: User, session: &Session) -> Result<(), Failure> {
     match verb {
         User::Grant(args) => access::grant(args, session).await,
-        User::Manage(verb) => access::user(verb, session).await,
+        User::Add { name, admin } => token::add_user(name, admin, session).await,
+        User::Ls => session.show(calls::ListUsers {}, output::users).await,
+        User::Rm { name, login } => access::remove_user(name, login, session).await,
         User::Quota(verb) => quota::quota(verb, session).await,
     }
 }
@@ -390,7 +411,9 @@ async fn request_user(verb: User, session: &Session) -> Result<(), Failure> {
 fn describe_user(verb: &User) -> String {
     match verb {
         User::Grant(args) => format!("change the rights of {}", args.user),
-        User::Manage(verb) => access::describe_user(verb),
+        User::Add { name, .. } => format!("add the user {name}"),
+        User::Ls => "list users".into(),
+        User::Rm { name, .. } => format!("remove the user {name}"),
         User::Quota(verb) => quota::describe(verb),
     }
 }

@@ -13,44 +13,6 @@ use crate::args::{
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
-pub(crate) enum User {
-    /// Add a user, and print the command with which they log in
-    ///
-    /// Send the command privately: anybody who has its token can log in under this name, once. A user may change their own
-    /// jobs, and an admin may change everything. Repeat the command to let an existing user log in again.
-    #[command(after_help = "Examples:\n  covey user add ann\n  covey user add bob --admin")]
-    #[command(args = effect_options())]
-    Add {
-        /// Name of the user
-        #[arg(value_name = "NAME", value_parser = super::cell::parse_user_name)]
-        name: String,
-        /// Make the user an admin
-        #[arg(long)]
-        admin: bool,
-    },
-    /// List the users and admins who have logged in, and their rights
-    #[command(after_help = "Example: covey user ls")]
-    Ls,
-    /// Revoke a user's access
-    ///
-    /// The user's requests are rejected from now on, whichever certificate they use, and their open requests
-    /// are closed. Their jobs keep running. The name cannot be reused while it has jobs, volumes or a quota.
-    ///
-    /// You can also remove a team that owns nothing any more, which frees its name for a new team.
-    #[command(after_help = "Examples:\n  covey user rm ann\n  covey user rm ann --login 3f9a2c")]
-    #[command(args = effect_options())]
-    Rm {
-        /// Name of the user
-        #[arg(value_name = "USER")]
-        name: String,
-        /// Revoke only the login with this id (see `covey user ls`), such as a lost laptop's
-        #[arg(long, value_name = "ID")]
-        login: Option<String>,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-#[command(defer = true)]
 pub(crate) enum TokenVerb {
     /// List the tokens that can still be used, or whose nodes are members
     #[command(after_help = "Example: covey cell token ls")]

@@ -5,13 +5,13 @@ pub(crate) mod recovery;
 pub(crate) mod upgrades;
 
 use api::documents::node::LogLevel;
-use clap::{Args, Subcommand};
+use clap::Args;
 use ledger::{Role, access::grants::RIGHTS};
 use model::network::Ipv4Net;
 
 use super::access::TokenVerb;
 use crate::args::{
-    jobs::wait_options::{WAIT_FOR_EFFECT, effect_options},
+    jobs::wait_options::WAIT_FOR_EFFECT,
     values::{names::LabelChange, times::DurationArg},
 };
 
@@ -220,102 +220,7 @@ pub(crate) struct Drain {
     pub(crate) timeout: Option<DurationArg>,
 }
 
-#[derive(Debug, Subcommand)]
-#[command(defer = true)]
-pub(crate) enum Node {
-    /// Remove a node that is gone, and revoke its certificate
-    ///
-    /// Use this for a node that will not come back. Its name becomes free, and its key is never accepted
-    /// again. The command fails for a node that is alive; run `covey node leave` on that node instead. If a node
-    /// is compromised, --force removes it immediately: the other nodes reject it, and its tasks are placed
-    /// elsewhere. If it has ever been a voter, run `covey cell rotate` afterwards.
-    ///
-    /// Tasks with volumes on the node keep waiting until you restore their backups or let them start empty.
-    /// A task with `copies = 2` fails over instead, if its other copy is in sync.
-    #[command(after_help = "Examples:\n  covey node rm n3\n  covey node rm n3 --force")]
-    #[command(args = effect_options())]
-    Rm {
-        /// Name of the node
-        #[arg(value_name = "NODE")]
-        name: String,
-        /// Even if the node is alive
-        #[arg(long)]
-        force: bool,
-    },
-    /// Stop this node's tasks, because its machine is about to shut down
-    ///
-    /// The packaged systemd unit runs this command at every reboot and power-off, so you need it only with another service
-    /// manager. Every container gets its stop signal and its grace period. Tasks without data move to other nodes, and all
-    /// others start here again after the boot. The node accepts no tasks until its agent starts again. The command needs no
-    /// other node, and does not power the machine off.
-    #[command(after_help = "Example: covey node shutdown")]
-    #[command(args = effect_options())]
-    Shutdown,
-    /// Make a worker a full node
-    ///
-    /// The node gets the whole ledger and may vote, and its root user becomes an admin of the cell. Its agent
-    /// restarts, but its tasks keep running.
-    #[command(after_help = "Example: covey node promote w1")]
-    #[command(args = effect_options())]
-    Promote {
-        /// Name of the worker
-        #[arg(value_name = "NODE")]
-        name: String,
-    },
-    /// Make a full node a worker
-    ///
-    /// The node gives up its vote and deletes its copies of the ledger, the cell's authority, registry
-    /// passwords, the audit log and the history. Its agent restarts, but its tasks keep running. A
-    /// compromised node could keep all this data, so remove it with `covey node rm --force` instead.
-    #[command(after_help = "Example: covey node demote n3")]
-    #[command(args = effect_options())]
-    Demote {
-        /// Name of the node
-        #[arg(value_name = "NODE")]
-        name: String,
-    },
-    /// Set the maximum capacity of a worker
-    ///
-    /// The cell records the capacity from a worker's first report, and ignores higher values that the worker
-    /// reports later.
-    #[command(after_help = "Example: covey node capacity w1 cpu=8,memory=32GiB")]
-    #[command(args = effect_options())]
-    Capacity {
-        /// Name of the worker
-        #[arg(value_name = "NODE")]
-        name: String,
-        /// The resources to change
-        #[arg(value_name = "cpu=…,memory=…")]
-        capacity: super::nodes::node_values::Capacity,
-    },
-    /// Stop orphaned containers on a node's host
-    ///
-    /// A container is orphaned when the data directory of its node was deleted, or belongs to another node now. `covey cell doctor`
-    /// lists them. An agent that starts in that directory stops them at once, other agents of the host after ten to twenty
-    /// minutes. Containers of other agents (another cell, `covey dev`) are not touched, even if those agents do not run.
-    #[command(after_help = "Examples:\n  covey node prune\n  covey node prune n3")]
-    #[command(args = effect_options())]
-    Prune {
-        /// Name of the node [default: the node that receives the request]
-        #[arg(value_name = "NODE")]
-        name: Option<String>,
-    },
-    /// Change how much a node's agent logs, for 30 minutes
-    ///
-    /// After that time, or when it restarts, the agent returns to its configured level.
-    #[command(after_help = "Example: covey node log-level n2 debug")]
-    #[command(args = effect_options())]
-    LogLevel {
-        /// Name of the node
-        #[arg(value_name = "NODE")]
-        name: String,
-        /// The level: info or debug
-        #[arg(value_name = "LEVEL", value_parser = parse_log_level)]
-        level: LogLevel,
-    },
-}
-
-fn parse_log_level(text: &str) -> Result<LogLevel, String> {
+pub(super) fn parse_log_level(text: &str) -> Result<LogLevel, String> {
     serde_json::from_value(text.into()).map_err(|_| "must be info or debug".into())
 }
 
@@ -333,50 +238,6 @@ pub(crate) struct Leave {
     /// Stop tasks that have not moved after this time [default: none]
     #[arg(long, value_name = "DURATION")]
     pub(crate) deadline: Option<DurationArg>,
-}
-
-#[derive(Debug, Subcommand)]
-#[command(defer = true)]
-pub(crate) enum CellVerb {
-    /// Change settings of the cell
-    ///
-    /// lost-after: the time between a node's failure and the replacement of its tasks on other nodes; 100ms
-    /// to 24h, default 1s. A longer time avoids moves after brief network failures, and a shorter one
-    /// restores tasks sooner.
-    ///
-    /// range: the private /16 network from which tasks get their addresses, such as 10.61.0.0/16. Change it if
-    /// it overlaps a network that your nodes use. Running tasks keep their addresses until they restart.
-    ///
-    /// trusted-proxies: the networks of the CDNs or load balancers in front of the proxy, separated by commas.
-    /// Changing them restarts the proxy.
-    ///
-    /// logs, logs-headers: the URL of a receiver for OTLP over HTTP, which gets the logs of all tasks, and the name
-    /// of a secret with HTTP headers for it, one per line. An empty URL turns forwarding off. If you change the
-    /// URL, set the headers again.
-    ///
-    /// Few cells need the remaining settings.
-    ///
-    /// acme, acme-ca: the URL of the ACME server that issues certificates for domains (default: Let's
-    /// Encrypt), and a PEM file with the CA of that server's own certificate (default: the CAs that the node
-    /// trusts). An empty value restores the default.
-    ///
-    /// proxy-image: an image with Caddy 2.11 or newer, for the proxy that serves domains; default:
-    /// caddy:2.11.4-alpine, pinned by digest.
-    ///
-    /// brake-nodes, brake-rate: if brake-nodes nodes (default 6) are lost within a minute, only brake-rate of
-    /// their tasks (default 20) are replaced per second.
-    ///
-    /// rebalance-after: how long a node that has joined or returned must be available before tasks move to restore
-    /// the spread of their jobs; default 30s.
-    #[command(after_help = "Example: covey cell set lost-after=5s")]
-    #[command(args = effect_options())]
-    Set {
-        /// The setting and its new value
-        #[arg(value_name = "KEY=VALUE", required = true)]
-        settings: Vec<Setting>,
-    },
-    #[command(args = effect_options())]
-    Rotate(Rotate),
 }
 
 /// Replace the cell's certificate authority without downtime

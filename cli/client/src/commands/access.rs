@@ -9,26 +9,21 @@ use api::{calls, documents::cell};
 use model::ids::Principal;
 
 use crate::{
-    args::{
-        access::{TokenVerb, User},
-        cell::Grant,
-    },
+    args::{access::TokenVerb, cell::Grant},
     document,
     failure::Failure,
     output,
     session::Session,
 };
 
-pub(super) async fn user(verb: User, session: &Session) -> Result<(), Failure> {
-    match verb {
-        User::Add { name, admin } => token::add_user(name, admin, session).await,
-        User::Ls => session.show(calls::ListUsers {}, output::users).await,
-        User::Rm { name, login } => {
-            let shown = if login.is_some() { output::login_removed } else { output::user_removed };
-            let call = calls::RemoveUser { principal: Principal(name), login };
-            session.show(call, shown).await
-        }
-    }
+pub(super) async fn remove_user(
+    name: String,
+    login: Option<String>,
+    session: &Session,
+) -> Result<(), Failure> {
+    let shown = if login.is_some() { output::login_removed } else { output::user_removed };
+    let call = calls::RemoveUser { principal: Principal(name), login };
+    session.show(call, shown).await
 }
 
 pub(super) async fn token(verb: TokenVerb, session: &Session) -> Result<(), Failure> {
@@ -47,15 +42,6 @@ pub(super) async fn token(verb: TokenVerb, session: &Session) -> Result<(), Fail
             }
             session.out.print(&answer, |token| output::token_removed(token, with_nodes))
         }
-    }
-}
-
-/// Describes the verb's action for error messages.
-pub(super) fn describe_user(verb: &User) -> String {
-    match verb {
-        User::Add { name, .. } => format!("add the user {name}"),
-        User::Ls => "list users".into(),
-        User::Rm { name, .. } => format!("remove the user {name}"),
     }
 }
 

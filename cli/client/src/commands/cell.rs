@@ -11,42 +11,35 @@ use serde_json::json;
 
 use super::waiting::Waiter;
 use crate::{
-    args::cell::{CellVerb, Rotate, Setting},
+    args::cell::{Rotate, Setting},
     document,
     failure::Failure,
     output::{self, printable},
     session::Session,
 };
 
-pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<(), Failure> {
-    let call = match verb {
-        None => Call::from(calls::ShowCell {}),
-        Some(CellVerb::Rotate(args)) => return rotate(args, session).await,
-        Some(CellVerb::Set { settings }) => {
-            let mut lost_after_ms = None;
-            let mut range = None;
-            let mut node_loss = NodeLossSettings::default();
-            let mut domains = DomainSettings::default();
-            let mut logs = LogSettings::default();
-            for setting in settings {
-                match setting {
-                    Setting::LostAfter(after) => lost_after_ms = Some(after.millis()),
-                    Setting::Range(new) => range = Some(new),
-                    Setting::BrakeNodes(nodes) => node_loss.brake_nodes = Some(nodes),
-                    Setting::BrakeRate(rate) => node_loss.brake_rate = Some(rate),
-                    Setting::Logs(url) => logs.logs = Some(url),
-                    Setting::LogsHeaders(secret) => logs.logs_headers = Some(secret),
-                    Setting::Acme(url) => domains.acme = Some(url),
-                    Setting::AcmeCa(pem) => domains.acme_ca = Some(pem),
-                    Setting::TrustedProxies(networks) => domains.trusted_proxies = Some(networks),
-                    Setting::ProxyImage(image) => domains.proxy_image = Some(image),
-                    Setting::RebalanceAfter(after) => node_loss.rebalance_after_ms = Some(after.millis()),
-                }
-            }
-            Call::from(calls::SetCell { lost_after_ms, range, node_loss, domains, logs })
+pub(super) async fn set(settings: Vec<Setting>, session: &Session) -> Result<(), Failure> {
+    let mut lost_after_ms = None;
+    let mut range = None;
+    let mut node_loss = NodeLossSettings::default();
+    let mut domains = DomainSettings::default();
+    let mut logs = LogSettings::default();
+    for setting in settings {
+        match setting {
+            Setting::LostAfter(after) => lost_after_ms = Some(after.millis()),
+            Setting::Range(new) => range = Some(new),
+            Setting::BrakeNodes(nodes) => node_loss.brake_nodes = Some(nodes),
+            Setting::BrakeRate(rate) => node_loss.brake_rate = Some(rate),
+            Setting::Logs(url) => logs.logs = Some(url),
+            Setting::LogsHeaders(secret) => logs.logs_headers = Some(secret),
+            Setting::Acme(url) => domains.acme = Some(url),
+            Setting::AcmeCa(pem) => domains.acme_ca = Some(pem),
+            Setting::TrustedProxies(networks) => domains.trusted_proxies = Some(networks),
+            Setting::ProxyImage(image) => domains.proxy_image = Some(image),
+            Setting::RebalanceAfter(after) => node_loss.rebalance_after_ms = Some(after.millis()),
         }
-    };
-    session.out.print(&session.ask(call).await?, output::cell)
+    }
+    session.show(calls::SetCell { lost_after_ms, range, node_loss, domains, logs }, output::cell).await
 }
 
 /// `covey cell ca`.
@@ -62,15 +55,7 @@ pub(super) async fn site_authority(session: &Session) -> Result<(), Failure> {
     root.lines().try_for_each(|line| session.out.print_text(&printable(line)))
 }
 
-/// Describes the verb's action for error messages.
-pub(super) fn describe(verb: &CellVerb) -> &'static str {
-    match verb {
-        CellVerb::Rotate(_) => "rotate the cell's authority",
-        CellVerb::Set { .. } => "change the cell's settings",
-    }
-}
-
-async fn rotate(args: Rotate, session: &Session) -> Result<(), Failure> {
+pub(super) async fn rotate(args: Rotate, session: &Session) -> Result<(), Failure> {
     let call = match args {
         Rotate { status: true, .. } => Call::from(calls::ShowRotation { wait_for: None }),
         Rotate { finish: true, .. } => Call::from(calls::Rotate { step: RotateCall::Finish }),

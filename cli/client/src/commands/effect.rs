@@ -15,7 +15,6 @@ use crate::{
         Verb, Volume,
         access::secrets::Secret,
         backups::Snapshot,
-        cell::{self},
         jobs::wait_options::WaitOptions,
         nouns::{Cell, Node},
         values::{names::Target, times::DurationArg},
@@ -64,9 +63,8 @@ impl Effect {
             Verb::Image(_)
             | Verb::Task(_)
             | Verb::Volume(Volume::Backup { .. } | Volume::RmFiles { .. })
-            | Verb::Node(Node::Leave(_) | Node::Manage(cell::Node::Shutdown | cell::Node::Prune { .. }))
-            | Verb::Node(Node::Manage(cell::Node::LogLevel { .. }))
-            | Verb::Cell(Cell::Snapshot(Snapshot::Save(_)) | Cell::Manage(cell::CellVerb::Rotate(_)))
+            | Verb::Node(Node::Leave(_) | Node::Shutdown | Node::Prune { .. } | Node::LogLevel { .. })
+            | Verb::Cell(Cell::Snapshot(Snapshot::Save(_)) | Cell::Rotate(_))
             | Verb::Cell(Cell::Recover(_)) => Effect::OnReturn,
             _ => Effect::Applied,
         }

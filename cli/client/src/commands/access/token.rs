@@ -46,7 +46,7 @@ pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
 }
 
 /// `covey user add`.
-pub(super) async fn add_user(name: String, is_admin: bool, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn add_user(name: String, is_admin: bool, session: &Session) -> Result<(), Failure> {
     let role = if is_admin { Role::Admin } else { Role::User };
     let node = login_address(session).await?;
     let call = |hash| calls::CreateToken { hash, role, name: Some(name), uses: 1, ttl_ms: LOGIN_TTL_MS };

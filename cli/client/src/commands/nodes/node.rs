@@ -1,4 +1,4 @@
-//! Verbs about one node: label, leave, and the subcommands of node.
+//! The subcommands of `covey node` that change one node, apart from its drain.
 
 use api::{
     calls::{self, WorkerChange},
@@ -8,10 +8,7 @@ use api::{
 };
 
 use crate::{
-    args::{
-        cell::{self, Node},
-        nodes::install::Invite,
-    },
+    args::{cell, nodes::install::Invite},
     failure::Failure,
     output::{amounts, counted, pairs, printable},
     session::Session,
@@ -43,19 +40,7 @@ pub(crate) async fn label(args: cell::Label, session: &Session) -> Result<(), Fa
     })
 }
 
-pub(crate) async fn node(verb: Node, session: &Session) -> Result<(), Failure> {
-    match verb {
-        Node::Rm { name, force } => remove(name, force, session).await,
-        Node::Promote { name } => role(name, WorkerChange::Promote, session).await,
-        Node::Demote { name } => role(name, WorkerChange::Demote, session).await,
-        Node::Capacity { name, capacity } => role(name, WorkerChange::Capacity(capacity.0), session).await,
-        Node::Prune { name } => prune(name, session).await,
-        Node::LogLevel { name, level } => set_log_level(name, level, session).await,
-        Node::Shutdown => shut_down(session).await,
-    }
-}
-
-async fn remove(node: String, force: bool, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn remove(node: String, force: bool, session: &Session) -> Result<(), Failure> {
     let done = session.ask(calls::RemoveNode { node, leaves: false, force }).await?;
     session.out.print(&done, |done: &Removed| {
         let advice = match (force, done.had_key) {
@@ -78,7 +63,7 @@ async fn remove(node: String, force: bool, session: &Session) -> Result<(), Fail
     })
 }
 
-async fn role(node: String, change: WorkerChange, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn role(node: String, change: WorkerChange, session: &Session) -> Result<(), Failure> {
     let done = session.ask(calls::ChangeWorker { node, change: change.clone() }).await?;
     session.out.print(&done, |done: &RoleChanged| {
         let name = printable(&done.name);
@@ -98,7 +83,7 @@ async fn role(node: String, change: WorkerChange, session: &Session) -> Result<(
     })
 }
 
-async fn prune(node: Option<String>, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn prune(node: Option<String>, session: &Session) -> Result<(), Failure> {
     let done = session.ask(calls::PruneNode { node }).await?;
     session.out.print(&done, |done: &Pruned| {
         let line = |of: &Orphan| {
@@ -117,14 +102,14 @@ async fn prune(node: Option<String>, session: &Session) -> Result<(), Failure> {
     })
 }
 
-async fn set_log_level(node: String, level: LogLevel, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn set_log_level(node: String, level: LogLevel, session: &Session) -> Result<(), Failure> {
     let text = |done: &LogLevelSet| {
         format!("{} logs at the level {level} for {} minutes", printable(&done.name), done.for_ms / 60_000)
     };
     session.show(calls::SetLogLevel { node, level }, text).await
 }
 
-async fn shut_down(session: &Session) -> Result<(), Failure> {
+pub(crate) async fn shut_down(session: &Session) -> Result<(), Failure> {
     if !session.is_local() {
         return Err(Failure::local_only(
             "`covey node shutdown` stops the tasks of the node on which it runs",
@@ -177,17 +162,4 @@ pub(crate) async fn leave(args: cell::Leave, session: &Session) -> Result<(), Fa
         }
         lines.join("\n")
     })
-}
-
-/// Describes the verb's action for error messages.
-pub(crate) fn describe(verb: &Node) -> String {
-    match verb {
-        Node::Rm { name, .. } => format!("remove node {name}"),
-        Node::Promote { name } => format!("promote {name}"),
-        Node::Demote { name } => format!("demote {name}"),
-        Node::Capacity { name, .. } => format!("set the capacity of {name}"),
-        Node::Shutdown => "prepare the shutdown of this node".into(),
-        Node::LogLevel { name, .. } => format!("set the log level of {name}"),
-        Node::Prune { .. } => "stop orphaned containers".into(),
-    }
 }
