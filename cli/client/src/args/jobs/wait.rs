@@ -23,17 +23,23 @@ pub(crate) struct Wait {
     pub(crate) targets: Targets,
     /// The condition to wait for
     #[arg(long = "for", value_name = "CONDITION", value_enum, default_value = "ready")]
-    pub(crate) condition: Condition,
+    pub(crate) condition: Goal,
     /// Maximum time to wait, for example 30s or 2m [default: no limit]
     #[arg(long, value_name = "DURATION")]
     pub(crate) timeout: Option<DurationArg>,
 }
 
+/// The condition to wait for.
+// The variants have no doc comments, because clap would show them in the help.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Condition {
+pub(crate) enum Goal {
+    // A service runs its newest version and has completed all restarts, or a batch job has succeeded. A task stands
+    // for its whole job.
     Ready,
+    // The job or task is not meant to run, and its containers have exited.
     Stopped,
+    // The job does not exist, and its containers have exited.
     Gone,
 }
 

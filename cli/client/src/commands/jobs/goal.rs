@@ -22,19 +22,9 @@ use crate::{
     session::Session,
 };
 
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) use crate::args::jobs::wait::Goal;
 
-/// The condition to wait for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Goal {
-    /// A service runs its newest version and has completed all restarts, or a batch job has succeeded. A task stands
-    /// for its whole job.
-    Ready,
-    /// The job or task is not meant to run, and its containers have exited.
-    Stopped,
-    /// The job does not exist, and its containers have exited.
-    Gone,
-}
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until all `targets` have reached `goal`, within one common timeout. Does nothing without `--wait`.
 ///

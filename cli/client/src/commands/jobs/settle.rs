@@ -14,7 +14,7 @@ use crate::{
     args::{
         jobs::{
             targets::Targets,
-            wait::{Condition, Proceed, Wait},
+            wait::{Proceed, Wait},
             wait_options::WaitOptions,
         },
         values::names::Target,
@@ -25,11 +25,7 @@ use crate::{
 };
 
 pub(crate) async fn wait(args: Wait, session: &Session) -> Result<(), Failure> {
-    let goal = match args.condition {
-        Condition::Ready => Goal::Ready,
-        Condition::Stopped => Goal::Stopped,
-        Condition::Gone => Goal::Gone,
-    };
+    let goal = args.condition;
     let mut is_single = false;
     let targets: Vec<Target> = match resolve(&args.targets, session).await {
         Ok(resolved) => {
