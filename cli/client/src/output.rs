@@ -25,7 +25,7 @@ use std::{
 use api::documents::{Coverage, List};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
     document,
@@ -172,6 +172,20 @@ impl Output {
     /// Prints the document with `--json`, otherwise the text.
     pub fn print_either(&self, document: &Value, text: &str) -> Result<(), Failure> {
         if self.json { self.print_json(document) } else { self.print_text(text) }
+    }
+
+    /// Prints the text of a step. With `--json` it prints nothing, because the command's document follows later.
+    pub(crate) fn print_unless_json(&self, text: &str) -> Result<(), Failure> {
+        if self.json { Ok(()) } else { self.print_text(text) }
+    }
+
+    /// With `--json`, prints the documents as a list, or the plain document if the user has named a single target.
+    pub(crate) fn print_items(&self, items: &[Value], is_single: bool) -> Result<(), Failure> {
+        match items {
+            _ if !self.json => Ok(()),
+            [only] if is_single => self.print_json(only),
+            _ => self.print_json(&json!({"items": items})),
+        }
     }
 
     /// Prints a text, with a newline at its end. On a terminal, its sentences are wrapped at words.

@@ -45,9 +45,7 @@ pub(super) fn run(mut args: Run, contexts: &[String], out: &Output) -> Result<()
     args.waiting.wait = !args.dry_run;
     let mut cells = Vec::new();
     for (position, name) in contexts.iter().enumerate() {
-        if !out.is_json() {
-            out.print_text(&format!("== {name} ({} of {})", position + 1, contexts.len()))?;
-        }
+        out.print_unless_json(&format!("== {name} ({} of {})", position + 1, contexts.len()))?;
         let result = run_in(name, args.clone(), out.is_json())
             .inspect_err(|_| say!("covey: {}", stopped_at(contexts, position)))?;
         cells.push(json!({"context": name, "result": result}));

@@ -90,10 +90,7 @@ async fn until_down(
     if let Some(late) = late {
         return Err(waiter.unsettled(format!("{target} was not {state} {late}: {last}")));
     }
-    if session.out.is_json() {
-        return Ok(());
-    }
-    session.out.print_text(&format!("{target} is {state}"))
+    session.out.print_unless_json(&format!("{target} is {state}"))
 }
 
 /// Returns why the target is not stopped or gone yet, or `None` if it is.

@@ -157,9 +157,7 @@ async fn detach(args: &args::Run, file: JobFile, name: JobName, session: &Sessio
         note_chosen_ports(&submitted);
         return session.out.print_either(&json!(submitted), &name.to_string());
     }
-    if !session.out.is_json() {
-        session.out.print_text(&report(&name.name, &submitted))?;
-    }
+    session.out.print_unless_json(&report(&name.name, &submitted))?;
     let target = wait::Target::of(&file.job, name, submitted.version);
     wait::until_settled([target], args.waiting.timeout, session).await
 }

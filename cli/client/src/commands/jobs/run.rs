@@ -104,9 +104,7 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
     if !args.waiting.wait {
         return session.out.print_either(&done, &text);
     }
-    if !session.out.is_json() {
-        session.out.print_text(&text)?;
-    }
+    session.out.print_unless_json(&text)?;
     let targets = targets.into_iter().zip(&submitted);
     let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version));
     wait::until_settled(targets, args.waiting.timeout, session)

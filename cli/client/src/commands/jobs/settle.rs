@@ -45,11 +45,7 @@ pub(crate) async fn wait(args: Wait, session: &Session) -> Result<(), Failure> {
         json!({"name": target.job.name, "owner": owner, "index": target.index, "condition": args.condition})
     };
     let items: Vec<Value> = targets.iter().map(item).collect();
-    match items.as_slice() {
-        _ if !session.out.is_json() => Ok(()),
-        [only] if is_single => session.out.print_json(only),
-        _ => session.out.print_json(&json!({"items": items})),
-    }
+    session.out.print_items(&items, is_single)
 }
 
 fn is_not_found(failure: &Failure) -> bool {
@@ -75,11 +71,8 @@ async fn remaining(targets: &Targets, session: &Session) -> Result<Vec<Target>, 
 pub(crate) async fn proceed(args: Proceed, verb: UpdateVerb, session: &Session) -> Result<(), Failure> {
     let Proceed { job, waiting } = args;
     let targets = [Target { job: job.clone(), index: None }];
-    if !session.out.is_json() {
-        update::control(job, verb, session).await?;
-        return wait_for(Goal::Ready, &targets, waiting, session).await;
-    }
-    let done = session.ask(calls::ControlUpdate { job, verb }).await?;
+    session.out.hold_json();
+    update::control(job, verb, session).await?;
     wait_for(Goal::Ready, &targets, waiting, session).await?;
-    session.out.print_json(&done)
+    session.out.release_json()
 }

@@ -53,10 +53,7 @@ impl<'a> Outcomes<'a> {
             }
             Err(why) => return Err(why),
         };
-        if self.session.out.is_json() {
-            return Ok(());
-        }
-        text.lines().try_for_each(|line| self.session.out.print_text(&printable(line)))
+        text.lines().try_for_each(|line| self.session.out.print_unless_json(&printable(line)))
     }
 
     pub(crate) fn all_accepted(&self) -> bool {
@@ -68,12 +65,7 @@ impl<'a> Outcomes<'a> {
         if self.all_accepted() {
             wait_for(goal, &self.accepted, wait, self.session).await?;
         }
-        let out = &self.session.out;
-        match self.documents.as_slice() {
-            _ if !out.is_json() => {}
-            [document] if self.is_single => out.print_json(document)?,
-            documents => out.print_json(&json!({"items": documents}))?,
-        }
+        self.session.out.print_items(&self.documents, self.is_single)?;
         if self.all_accepted() { Ok(()) } else { Err(Failure::JobsNotChanged { wrong: self.rejected }) }
     }
 }

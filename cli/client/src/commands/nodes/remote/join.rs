@@ -44,9 +44,7 @@ pub(crate) async fn join(args: &Join, session: &Session) -> Result<(), Failure> 
     for to in args.destinations() {
         let mut item = match add(to, &args.machine, file.as_ref(), &contacts, session).await {
             Ok(mut node) => {
-                if !out.is_json() {
-                    out.print_text(&printable(&node.describe(to)))?;
-                }
+                out.print_unless_json(&printable(&node.describe(to)))?;
                 tolerance = node.tolerance.take();
                 json!(node)
             }

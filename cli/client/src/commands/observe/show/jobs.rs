@@ -195,10 +195,7 @@ async fn print_job_files(resolved: &Resolved, session: &Session) -> Result<(), F
         }
     }
     if session.out.is_json() {
-        return match resolved.single().and(documents.first()) {
-            Some(document) => session.out.print_json(document),
-            None => session.out.print_json(&json!({"items": documents})),
-        };
+        return session.out.print_items(&documents, resolved.single().is_some());
     }
     Ok(output::write_now(io::stdout(), jobtext::parts::join(&files).as_bytes())?)
 }
