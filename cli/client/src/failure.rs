@@ -55,15 +55,9 @@ pub enum Failure {
     Output(#[from] io::Error),
     #[error("{message}")]
     Unsettled { message: String, hint: String },
-    /// `covey cell doctor` found problems and has already printed them.
-    #[error("the cell has {wrong} problem{}", if *wrong == 1 { "" } else { "s" })]
-    ProblemsFound { wrong: usize },
-    /// `covey volume verify` has already printed the difference.
-    #[error("the copies differ")]
-    CopiesDiffer,
-    /// Some jobs could not be changed. Their errors have already been printed.
-    #[error("{wrong} job{} not changed", if *wrong == 1 { " was" } else { "s were" })]
-    JobsNotChanged { wrong: usize },
+    /// The command has already printed its result, which shows a problem. `message` only sums it up.
+    #[error("{message}")]
+    Reported { code: ErrorCode, message: String },
     /// `covey job render --test` had failures and has already printed them.
     #[error("{failed} test{} failed", if *failed == 1 { "" } else { "s" })]
     TestsFailed { failed: usize },
@@ -143,6 +137,12 @@ impl Failure {
         Failure::new(ErrorCode::Invalid, message, Some(hint))
     }
 
+    /// Sums up the errors of several jobs, which have already been printed.
+    pub(crate) fn jobs_not_changed(count: usize) -> Self {
+        let jobs = if count == 1 { "job was" } else { "jobs were" };
+        Failure::Reported { code: ErrorCode::Refused, message: format!("{count} {jobs} not changed") }
+    }
+
     pub(crate) fn invalid_answer(place: &str, what: impl Display) -> Self {
         let message =
             format!("{place} sent a response that this version of covey does not understand: {what}");
@@ -201,8 +201,7 @@ impl Failure {
             Failure::Output(_) | Failure::Copy(_) => (ErrorCode::Io, None),
             Failure::CommandExited(_) => (ErrorCode::Ended, None),
             Failure::Unsettled { hint, .. } => (ErrorCode::Unsettled, Some(hint.as_str())),
-            Failure::CopiesDiffer | Failure::ProblemsFound { .. } => (ErrorCode::Unwell, None),
-            Failure::JobsNotChanged { .. } => (ErrorCode::Refused, None),
+            Failure::Reported { code, .. } => (code.clone(), None),
             Failure::TestsFailed { .. } => (ErrorCode::Failed, None),
             Failure::Interrupted { hint, .. } => (ErrorCode::Interrupted, Some(hint.as_str())),
         };
@@ -224,12 +223,7 @@ impl Failure {
             }
             // This program built the message, so it is safe. `printable` would join its lines.
             Failure::Unsettled { message, .. } => format!("covey: {message}"),
-            Failure::Interrupted { .. }
-            | Failure::CopiesDiffer
-            | Failure::ProblemsFound { .. }
-            | Failure::JobsNotChanged { .. } => {
-                format!("covey: {self}")
-            }
+            Failure::Interrupted { .. } | Failure::Reported { .. } => format!("covey: {self}"),
             // The message has one clause for the cell and one for the registry, and no error code of its own.
             Failure::Refused(refusal) if refusal.message.contains("no node has an image named ") => {
                 let message = printable(&refusal.message).replace(": this node has none; ", "; ");

@@ -131,13 +131,7 @@ fn report(out: &Output, action: &str, result: Result<(), Failure>, failed: u8) -
         Failure::CommandExited(code) => ExitCode::from(code),
         why => {
             // These commands have already printed their one document.
-            let has_printed = matches!(
-                why,
-                Failure::ProblemsFound { .. }
-                    | Failure::CopiesDiffer
-                    | Failure::JobsNotChanged { .. }
-                    | Failure::TestsFailed { .. }
-            );
+            let has_printed = matches!(why, Failure::Reported { .. } | Failure::TestsFailed { .. });
             if !out.is_json() {
                 say!("{}", why.explain(action));
             } else if !has_printed {

@@ -55,7 +55,7 @@ pub(crate) async fn advise(args: Advise, session: &Session) -> Result<(), Failur
     } else if !advice.list.items.iter().any(JobAdvice::has_changes) {
         session.out.print_text(&(output::advice(&advice) + &output::nothing_to_apply(&advice)))?;
     }
-    if wrong > 0 { Err(Failure::JobsNotChanged { wrong }) } else { Ok(()) }
+    if wrong > 0 { Err(Failure::jobs_not_changed(wrong)) } else { Ok(()) }
 }
 
 /// Submits the job's current document with the new limits. Fails if the job was changed since the advice was computed, or is

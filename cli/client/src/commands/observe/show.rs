@@ -10,7 +10,7 @@ use api::{
     observe::{series::UsageSinceCall, sql::SqlCall},
     selector::Selector,
 };
-use model::problem::SeverityWord;
+use model::{error::ErrorCode, problem::SeverityWord};
 use query::examples::EXAMPLES;
 use serde_json::json;
 
@@ -76,7 +76,8 @@ pub(crate) async fn doctor(session: &Session) -> Result<(), Failure> {
     session.out.print(&document, output::doctor)?;
     let findings = document::read::<Doctor>(&document)?.list.items;
     let wrong = findings.iter().filter(|finding| finding.severity.is(SeverityWord::Wrong)).count();
-    if wrong == 0 { Ok(()) } else { Err(Failure::ProblemsFound { wrong }) }
+    let message = format!("the cell has {}", output::counted(wrong, "problem"));
+    if wrong == 0 { Ok(()) } else { Err(Failure::Reported { code: ErrorCode::Unwell, message }) }
 }
 
 pub(crate) async fn usage(args: &Usage, session: &Session) -> Result<(), Failure> {

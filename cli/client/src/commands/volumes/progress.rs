@@ -1,6 +1,7 @@
 //! `covey volume move` and `covey volume verify`, which show their progress.
 
 use api::{Call, calls, documents::mirrors::VolumesVerified};
+use model::error::ErrorCode;
 use serde_json::Value;
 
 use crate::{
@@ -25,7 +26,8 @@ pub(super) async fn verify(task: TaskName, repair: bool, session: &Session) -> R
     let response = ask(call.into(), goes_on, "repeat the command to get a result", session).await?;
     session.out.print(&response, output::volumes::mirrors::verified)?;
     let verified: VolumesVerified = document::read(&response)?;
-    if verified.identical { Ok(()) } else { Err(Failure::CopiesDiffer) }
+    let message = "the copies differ".to_owned();
+    if verified.identical { Ok(()) } else { Err(Failure::Reported { code: ErrorCode::Unwell, message }) }
 }
 
 /// Sends a call and shows its progress. On Ctrl-C, fails with `goes_on` and `hint`.

@@ -66,6 +66,6 @@ impl<'a> Outcomes<'a> {
             wait_for(goal, &self.accepted, wait, self.session).await?;
         }
         self.session.out.print_items(&self.documents, self.is_single)?;
-        if self.all_accepted() { Ok(()) } else { Err(Failure::JobsNotChanged { wrong: self.rejected }) }
+        if self.all_accepted() { Ok(()) } else { Err(Failure::jobs_not_changed(self.rejected)) }
     }
 }
