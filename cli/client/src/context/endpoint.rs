@@ -75,14 +75,6 @@ impl SendError {
 }
 
 impl Endpoint {
-    /// The address of the remote node that gets the next request.
-    pub(crate) fn preferred_node(&self) -> Option<String> {
-        match self {
-            Endpoint::Socket(_) => None,
-            Endpoint::Remote(remote) => remote.nodes.lock().first().cloned(),
-        }
-    }
-
     /// Sends the request to the agent, or to the first node that accepts it.
     pub(crate) async fn send(&self, request: &Request) -> Result<ReplyStream, SendError> {
         match self {

@@ -10,11 +10,7 @@ use std::{
 
 use api::{
     calls,
-    documents::{
-        List,
-        cell::upgrades::{Upgrade, UpgradeState, UpgradedNodeState, Uploaded},
-        node::Node,
-    },
+    documents::cell::upgrades::{Upgrade, UpgradeState, UpgradedNodeState, Uploaded},
     upgrades::{MAX_SIGNATURE_BYTES, UpgradeCall},
 };
 use artifacts::binary::inspect;
@@ -56,13 +52,6 @@ fn change(call: UpgradeCall) -> calls::ControlUpgrade {
     calls::ControlUpgrade { step: call }
 }
 
-/// Returns the names of the nodes whose version satisfies `is_such`.
-async fn nodes_with(session: &Session, is_such: impl Fn(&str) -> bool) -> Result<String, Failure> {
-    let list: List<Node> = session.read(calls::ListNodes {}).await?;
-    let such = list.items.iter().filter(|node| node.version.as_deref().is_some_and(&is_such));
-    Ok(output::some_names(such.map(|node| node.name.as_str())))
-}
-
 async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
     let is_own = args.binaries.is_empty();
     let paths = if is_own { vec![runtime::get(Need::OwnBinary)?.binary()?] } else { args.binaries };
@@ -70,7 +59,11 @@ async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
     if is_own {
         // Prevent an accidental downgrade. On a node, this program is still the installed binary, even after
         // an upgrade.
-        let newer = nodes_with(session, |version| is_older(&release.version, version)).await?;
+        let mut nodes = session.read(calls::ListNodes {}).await?.items;
+        nodes.retain(|node| {
+            node.version.as_deref().is_some_and(|version| is_older(&release.version, version))
+        });
+        let newer = output::some_names(nodes.iter().map(|node| node.name.as_str()));
         if !newer.is_empty() {
             let message =
                 format!("this program is covey {}, and a newer version runs on {newer}", release.version);

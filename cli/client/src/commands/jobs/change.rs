@@ -55,7 +55,7 @@ pub(crate) async fn stop(mut args: Stop, session: &Session) -> Result<(), Failur
     resolved.narrow("is active", |item| item.source != Source::Selector || !item.has_ended())?;
     let mut outcomes = Outcomes::new(&resolved, session);
     let targets: Vec<Target> = resolved.targets().cloned().collect();
-    let order = stop_order(&targets, &resolved, session).await?;
+    let order = StopOrder::of(&targets, &resolved, session).await?;
     let report = |target: &Target, response: Result<Value, Failure>| {
         outcomes.add(target, response, |done: &Changed| {
             let state = if done.changed { "stopping" } else { "already stopped" };
@@ -64,18 +64,6 @@ pub(crate) async fn stop(mut args: Stop, session: &Session) -> Result<(), Failur
     };
     order.stop(&mut args.wait, session, report).await?;
     outcomes.finish(Goal::Stopped, args.wait).await
-}
-
-/// Only a command that names a stack takes the time to stop its jobs in order.
-async fn stop_order(
-    targets: &[Target],
-    resolved: &Resolved,
-    session: &Session,
-) -> Result<StopOrder, Failure> {
-    if resolved.stacks.is_empty() {
-        return Ok(StopOrder::at_once(targets));
-    }
-    StopOrder::by_dependencies(targets, session).await
 }
 
 /// Stops only the copies on this node. The node may be cut off, so the name is not looked up in the cell.

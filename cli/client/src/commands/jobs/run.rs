@@ -46,13 +46,12 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
     if args.sources.is_empty() {
         args.sources = default_file::default_files()?;
     }
-    let mut sets = args.set;
+    let mut sets = args.set.clone();
     sets.extend(args.count.map(DocumentOverride::count));
     let (described, places) = if compose_file::is_compose(&args.sources)? {
         let request =
             Request { files: &args.sources, options: &args.compose, owner: args.owner.as_ref(), sets: &sets };
-        stack::prepare(&request, stack::RunOptions { dry_run: args.dry_run, prune: args.prune }, session)
-            .await?
+        stack::prepare(&request, &args, session).await?
     } else if args.compose.is_set() {
         return Err(Failure::Arguments(
             "--stack, --profile and --env-file are only for Compose files".into(),

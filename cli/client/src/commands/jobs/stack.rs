@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::update;
 use crate::{
-    args::jobs::select::WithVolumes,
+    args::{Run, jobs::select::WithVolumes},
     commands::{access::secrets, volumes::removal::Removal},
     failure::Failure,
     input::{
@@ -26,21 +26,14 @@ use crate::{
     session::Session,
 };
 
-/// The options of `covey run` that matter before the jobs are submitted.
-#[derive(Clone, Copy)]
-pub(crate) struct RunOptions {
-    pub(crate) dry_run: bool,
-    pub(crate) prune: bool,
-}
-
 /// Converts Compose files into jobs. Unless this is a dry run, also builds their images and sets their
 /// secrets.
 pub(crate) async fn prepare(
     request: &Request<'_>,
-    run: RunOptions,
+    args: &Run,
     session: &Session,
 ) -> Result<(Vec<Described>, Places), Failure> {
-    let RunOptions { dry_run, prune } = run;
+    let Run { dry_run, prune, .. } = *args;
     let mut converted =
         compose_file::read(request, if dry_run { Purpose::Show } else { Purpose::Run }, session).await?;
     if dry_run {

@@ -7,7 +7,10 @@ use model::{ids::JobKey, job::document::items};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::goal::{Goal, POLL_INTERVAL, find_obstacle, time_left};
+use super::{
+    goal::{Goal, POLL_INTERVAL, find_obstacle, time_left},
+    targets::Resolved,
+};
 use crate::{
     args::{jobs::wait_options::WaitOptions, values::names::Target},
     commands::signals::Signals,
@@ -43,12 +46,16 @@ impl Dependent {
 }
 
 impl StopOrder {
-    pub(super) fn at_once(targets: &[Target]) -> StopOrder {
-        StopOrder { stages: vec![targets.to_vec()] }
-    }
-
-    /// Orders the targets by the `after` and `depends_on` of their jobs.
-    pub(super) async fn by_dependencies(targets: &[Target], session: &Session) -> Result<StopOrder, Failure> {
+    /// Orders the targets by the `after` and `depends_on` of their jobs. Only a command that names a stack takes the time
+    /// for that.
+    pub(super) async fn of(
+        targets: &[Target],
+        resolved: &Resolved,
+        session: &Session,
+    ) -> Result<StopOrder, Failure> {
+        if resolved.stacks.is_empty() {
+            return Ok(StopOrder { stages: vec![targets.to_vec()] });
+        }
         let mut jobs = Vec::new();
         for target in targets {
             let details = session.read(calls::ShowJob { job: target.job.clone() }).await?;

@@ -79,11 +79,6 @@ impl Resolved {
         }
         Ok(())
     }
-
-    fn of_one(target: Target) -> Resolved {
-        let item = Item { target, summary: None, source: Source::Name };
-        Resolved { items: vec![item], stacks: Vec::new(), is_single: true }
-    }
 }
 
 /// Resolves all targets. It sends one `ListJobs`, unless the only target is a task or `job:NAME`.
@@ -95,7 +90,8 @@ pub(crate) async fn resolve(targets: &Targets, session: &Session) -> Result<Reso
         return Err(Failure::Arguments("name a job, a task, a stack or a file, or use -l".to_owned()));
     }
     if let ([Name::Job(target)], None) = (targets.names.as_slice(), &targets.selector) {
-        return Ok(Resolved::of_one(target.clone()));
+        let item = Item { target: target.clone(), summary: None, source: Source::Name };
+        return Ok(Resolved { items: vec![item], stacks: Vec::new(), is_single: true });
     }
     let jobs = session.read(calls::ListJobs {}).await?.items;
     resolve_among(targets, &jobs, session).await

@@ -6,9 +6,8 @@ use std::{collections::BTreeSet, time::SystemTime};
 
 use api::{
     EventsCall, calls,
-    documents::{doctor::Doctor, job::JobSummary},
+    documents::doctor::Doctor,
     observe::{series::UsageSinceCall, sql::SqlCall},
-    selector::Selector,
 };
 use model::{error::ErrorCode, problem::SeverityWord};
 use query::examples::EXAMPLES;
@@ -28,19 +27,13 @@ use crate::{
     session::Session,
 };
 
-/// Returns the jobs of any owner that match `selector`.
-pub(crate) async fn select(selector: &Selector, session: &Session) -> Result<Vec<JobSummary>, Failure> {
-    let mut jobs = session.read(calls::ListJobs {}).await?.items;
-    jobs.retain(|job| selector.matches(job));
-    Ok(jobs)
-}
-
 pub(crate) async fn tasks(args: args::Tasks, session: &Session) -> Result<(), Failure> {
     let args::Tasks { job, selector, all, wide } = args;
     let all = all || job.is_some();
     let mut document = session.ask(calls::ListTasks { job }).await?;
     if let Some(selector) = selector {
-        let jobs = select(&selector, session).await?;
+        let mut jobs = session.read(calls::ListJobs {}).await?.items;
+        jobs.retain(|job| selector.matches(job));
         let names: BTreeSet<_> = jobs.iter().map(|job| (Some(&*job.owner), Some(&*job.name))).collect();
         document::retain(&mut document, |task| {
             names.contains(&(task["owner"].as_str(), task["job"].as_str()))

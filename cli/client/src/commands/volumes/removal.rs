@@ -164,12 +164,4 @@ impl Removal {
         }
         Ok(removed)
     }
-
-    /// Deletes the volumes and lists them on stderr, for commands that print a different result on stdout.
-    pub(crate) async fn carry_out_and_tell(self, session: &Session) -> Result<(), Failure> {
-        for removed in self.carry_out(session).await? {
-            say!("{}", output::volumes_removed(&removed).trim_end());
-        }
-        Ok(())
-    }
 }

@@ -15,7 +15,7 @@ pub(super) async fn of_cell(session: &Session) -> Result<Architecture, Failure> 
         return Ok(of_this_machine());
     }
     let nodes = session.read(calls::ListNodes {}).await?.items;
-    let receiver = session.endpoint.preferred_node();
+    let receiver = session.endpoint.nodes().into_iter().next();
     let mut all = Vec::new();
     for node in nodes.iter().filter(|node| !node.worker) {
         let Some(architecture) = node.labels.get(ARCH).and_then(|name| Architecture::named(name)) else {

@@ -6,7 +6,7 @@ use api::{
 };
 use model::{error::ErrorCode, ids::base_name, job::stack::STACK_LABEL};
 
-use super::{Outcomes, about_volumes, stop_order};
+use super::{Outcomes, about_volumes};
 use crate::{
     args::{
         jobs::{select::Rm, targets::Name, wait_options::WaitOptions},
@@ -16,13 +16,14 @@ use crate::{
         jobs::{
             goal::{Goal, wait_for},
             stack,
+            stop_order::StopOrder,
             targets::{Item, Resolved, Source, read_files, resolve_among},
         },
         volumes::removal::Removal,
     },
     failure::Failure,
     input::compose_file,
-    output::current_user,
+    output::{current_user, volumes_removed},
     session::Session,
 };
 
@@ -61,7 +62,9 @@ pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
         })?;
     }
     if outcomes.all_accepted() {
-        volumes.carry_out_and_tell(session).await?;
+        for removed in volumes.carry_out(session).await? {
+            say!("{}", volumes_removed(&removed).trim_end());
+        }
     }
     let has_waited = resolved.items.iter().all(|item| is_stopped_first(item, &args));
     outcomes.finish(Goal::Gone, if has_waited { WaitOptions::default() } else { args.wait }).await
@@ -121,7 +124,7 @@ async fn stop_and_wait(resolved: &Resolved, args: &Rm, session: &Session) -> Res
         }
     }
     let mut waiting = WaitOptions { wait: true, ..args.wait };
-    let order = stop_order(&stopping, resolved, session).await?;
+    let order = StopOrder::of(&stopping, resolved, session).await?;
     order.stop(&mut waiting, session, |_, response| response.map(drop)).await?;
     wait_for(Goal::Stopped, &stopping, waiting, session).await
 }
