@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use api::{
-    calls,
-    documents::{List, node::Node},
-};
-use cli::{document, output::printable, say, session::Session};
+use api::{calls, documents::node::Node};
+use cli::{output::printable, say, session::Session};
 use model::network::NetworkProblem;
 use tokio::time::{sleep, timeout};
 
@@ -30,8 +27,7 @@ pub(super) async fn check(node: &Node, session: &Session) -> Option<NetworkProbl
 
 async fn poll(node: &Node, session: &Session) -> Option<NetworkProblem> {
     loop {
-        let response = session.ask(calls::ListNodes {}).await;
-        let list: Option<List<Node>> = response.ok().and_then(|list| document::read(&list).ok());
+        let list = session.read(calls::ListNodes {}).await.ok();
         let own = list.into_iter().flat_map(|list| list.items).find(|other| other.id == node.id);
         if let Some(own) = own.filter(|own| !own.blocks.is_empty() || own.network_problem.is_some()) {
             return own.network_problem;

@@ -1,10 +1,7 @@
 //! `covey cell snapshot restore`. Compares the snapshot with the cell's current state, and sends the difference in
 //! parts.
 
-use api::{
-    Call, JobName, calls,
-    documents::{List, images::Image},
-};
+use api::{Call, JobName, calls};
 use artifacts::secrets::{Opened, Opener};
 use ledger::{ROOT, RestorePlan};
 use model::{error::ErrorCode, ids::JobKey, job::eligibility::PROXY_JOB};
@@ -15,7 +12,6 @@ use super::{download, load};
 use crate::{
     args::backups::Restore,
     commands::{access::secrets, cell::recovery::confirm},
-    document,
     failure::Failure,
     input::files::snapshot_file,
     output,
@@ -52,7 +48,7 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
     let planned = output::restore_plan(&snapshot, &plan, secrets.len(), omitted, &named);
     if args.dry_run {
         document["parts"] = json!(plan.parts);
-        let known: List<Image> = document::read(&session.ask(calls::ListImages {}).await?)?;
+        let known = session.read(calls::ListImages {}).await?;
         let missing = output::missing_images(&plan, &known.items);
         return session.out.print_either(&document, &format!("{planned}{missing}"));
     }
@@ -113,6 +109,7 @@ fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failu
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use api::documents::images::Image;
     use ledger::{Command, Entry, Expect, Ledger};
     use model::{ids::CellId, volume::VolumeKey};
     use wire::snapshot::{FORMAT, SnapshotHeader};

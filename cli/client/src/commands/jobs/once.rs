@@ -209,8 +209,7 @@ async fn run_attached(
         number = signals.next() => return Err(Failure::CommandExited(128 + number)),
         started = until_started(task, session) => started?,
     }
-    let shown = session.ask(calls::ShowTask { job: task.job.clone(), index: task.index }).await?;
-    let now = document::read::<Single<Task>>(&shown)?.document;
+    let now = session.read(calls::ShowTask { job: task.job.clone(), index: task.index }).await?.document;
     if !now.state.is(State::Running) {
         let reason = now.reason.unwrap_or_else(|| "the task ended before the command started".to_owned());
         return Err(Failure::new(ErrorCode::Failed, reason, None));

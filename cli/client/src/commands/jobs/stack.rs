@@ -111,32 +111,22 @@ pub(crate) async fn list(session: &Session) -> Result<(), Failure> {
 /// repeated after a failure.
 pub(super) async fn remove_secrets(stack: &JobName, session: &Session) -> Result<(), Failure> {
     let owner = stack.owner.as_deref().unwrap_or(current_user());
-    let secrets = session.ask(calls::ListSecrets {}).await?;
-    let of_owner =
-        secrets["items"].as_array().into_iter().flatten().filter(|secret| secret["owner"] == owner);
+    let secrets = session.read(calls::ListSecrets {}).await?.items;
     let prefix = format!("{}.", stack.name);
-    for secret in of_owner {
-        let Some(name) = secret["name"].as_str().filter(|name| name.starts_with(&prefix)) else {
-            continue;
-        };
+    for secret in secrets.iter().filter(|secret| secret.owner == owner && secret.name.starts_with(&prefix)) {
+        let name = printable(&secret.name);
         // The cell may have the only copy of a value that did not come from the file.
-        if secret["by_run"] != true {
-            let name = printable(name);
+        if !secret.by_run {
             say!(
                 "the secret {name} stays, because the stack's file has not set it; `covey secret rm {name}` deletes it"
             );
             continue;
         }
-        match session
-            .ask(calls::RemoveSecret {
-                secret: JobName { owner: stack.owner.clone(), name: name.to_owned() },
-            })
-            .await
-        {
-            Err(Failure::Refused(why)) => {
-                say!("the secret {} stays: {}", printable(name), printable(&why.message))
-            }
-            other => other.map(|_| say!("the secret {} is deleted", printable(name)))?,
+        let secret = JobName { owner: stack.owner.clone(), name: secret.name.clone() };
+        match session.ask(calls::RemoveSecret { secret }).await {
+            Ok(_) => say!("the secret {name} is deleted"),
+            Err(Failure::Refused(why)) => say!("the secret {name} stays: {}", printable(&why.message)),
+            Err(why) => return Err(why),
         }
     }
     Ok(())

@@ -7,15 +7,11 @@ use std::{
     process::{Command, Stdio},
 };
 
-use api::{
-    calls,
-    documents::{List, images::Image},
-};
+use api::calls;
 use compose::{Build, Job, Stack};
 
 use super::{architecture, error_at};
 use crate::{
-    document,
     failure::Failure,
     output::printable,
     session::{
@@ -42,8 +38,7 @@ pub(super) async fn note_skipped_builds(stack: &Stack, session: &Session) -> BTr
         return unbuilt;
     }
     // Without the list, the lookup of each image reports what is wrong.
-    let Ok(response) = session.ask(calls::ListImages {}).await else { return unbuilt };
-    let Ok(stored) = document::read::<List<Image>>(&response) else { return unbuilt };
+    let Ok(stored) = session.read(calls::ListImages {}).await else { return unbuilt };
     for name in names {
         let tagged = with_tag(&name);
         // The cell may store the name with another prefix, such as the user's.

@@ -8,17 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::{
-    calls,
-    documents::{List, images::Image},
-};
+use api::calls;
 use model::image::Architecture;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
 use super::architecture;
 use crate::{
-    document,
     failure::Failure,
     jobfile::{self, MAX_SIZE, readable::Readable},
     session::{
@@ -83,7 +79,7 @@ impl RealDisk {
     pub(super) async fn send_images(&self, session: &Session) -> Result<(), Failure> {
         let packed = self.packed.take();
         if !packed.is_empty() {
-            let known: List<Image> = document::read(&session.ask(calls::ListImages {}).await?)?;
+            let known = session.read(calls::ListImages {}).await?;
             for new in packed.values().filter(|new| known.items.iter().all(|old| old.digest != new.digest)) {
                 let archive =
                     Archive::open(new.archive.path()).map_err(Failure::system("read the packed files"))?;
