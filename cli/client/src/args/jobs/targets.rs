@@ -52,13 +52,14 @@ impl Targets {
 }
 
 /// One name on the command line. Its form alone decides whether it is a file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub(crate) enum Name {
     /// `NAME` or `OWNER/NAME`.
     JobOrStack(JobName),
     /// `job:NAME`, or a task.
     Job(Target),
     /// `stack:NAME`.
+    #[display("the stack {_0}")]
     Stack(JobName),
     /// A job file, a Compose file or a Starlark configuration.
     File(String),
@@ -84,17 +85,6 @@ impl FromStr for Name {
         match target.index {
             Some(_) => Ok(Name::Job(target)),
             None => Ok(Name::JobOrStack(target.job)),
-        }
-    }
-}
-
-impl fmt::Display for Name {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Name::JobOrStack(name) => write!(f, "{name}"),
-            Name::Job(target) => write!(f, "{target}"),
-            Name::Stack(name) => write!(f, "the stack {name}"),
-            Name::File(path) => f.write_str(path),
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Network addresses in arguments and configuration files.
 
 use std::{
-    fmt,
     net::{Ipv6Addr, SocketAddr},
     str::FromStr,
 };
 
 /// `HOST:PORT` of another node. The host is a name or an IP address, IPv6 in brackets.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{host}:{port}")]
 pub struct HostPort {
     host: String,
     port: u16,
@@ -34,12 +34,6 @@ impl FromStr for HostPort {
             Ok(0) | Err(_) => Err(form("has no port between 1 and 65535")),
             Ok(port) => Ok(HostPort { host: host.to_owned(), port }),
         }
-    }
-}
-
-impl fmt::Display for HostPort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.host, self.port)
     }
 }
 

@@ -9,7 +9,8 @@ use model::{
 };
 
 /// `JOB/INDEX`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{job}/{index}")]
 pub(crate) struct TaskName {
     pub(crate) job: JobName,
     pub(crate) index: u32,
@@ -125,12 +126,6 @@ impl FromStr for LabelChange {
                 Err(format!("`{part}` is not valid in a label; use letters, digits and . _ - / : +"))
             }
         }
-    }
-}
-
-impl fmt::Display for TaskName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.job, self.index)
     }
 }
 
