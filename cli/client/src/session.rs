@@ -1,7 +1,6 @@
 //! Sends requests to an agent, retrying them across agent restarts and node failures.
 
 pub(crate) mod push;
-pub(crate) mod upload;
 
 use std::{
     cell::{Cell, RefCell},

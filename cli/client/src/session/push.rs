@@ -4,6 +4,7 @@
 mod archive;
 pub(crate) mod engine;
 mod progress;
+pub(crate) mod upload;
 
 use std::{
     future::pending,
@@ -45,15 +46,9 @@ pub(crate) async fn send(archive: &Archive, name: &str, session: &Session) -> Re
             Err(why) => Failure::system("read the image")(why),
         }
     };
-    let response = async {
-        let mut last = Value::Null;
-        while let Some(document) = next_document(&mut from, &progress).await? {
-            last = document;
-        }
-        Ok::<Value, Failure>(last)
-    };
+
     tokio::select! {
-        response = response => response,
+        response = last_document(&mut from, &progress) => response,
         failure = sending => Err(failure),
     }
 }
@@ -86,6 +81,15 @@ async fn send_files(
         }
     }
     Ok(())
+}
+
+/// Shows the node's progress until its response ends.
+async fn last_document(from: &mut (impl AsyncRead + Unpin), progress: &Progress) -> Result<Value, Failure> {
+    let mut last = Value::Null;
+    while let Some(document) = next_document(from, progress).await? {
+        last = document;
+    }
+    Ok(last)
 }
 
 /// Shows the node's progress until it sends a document. Returns `None` at the end of the response.

@@ -25,7 +25,7 @@ use crate::{
     failure::Failure,
     output::{self, printable},
     runtime::{self, Need},
-    session::{Session, upload},
+    session::{Session, push::upload},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

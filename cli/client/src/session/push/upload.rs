@@ -1,15 +1,15 @@
 //! Uploads a binary to a node.
 
-use std::{future::pending, io, path::Path};
+use std::{future::pending, path::Path};
 
-use api::{Call, Reply};
-use gossip::frame;
+use api::Call;
 use serde_json::Value;
 use tokio::{
     fs::File,
     io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_buf},
 };
 
+use super::{last_document, progress::Progress};
 use crate::{failure::Failure, session::Session};
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -24,28 +24,18 @@ pub(crate) async fn send<C: Into<Call>>(
     let unreadable = Failure::system("read the file to send");
     let file = File::open(path).await.map_err(unreadable)?;
     let bytes = file.metadata().await.map_err(unreadable)?.len();
-    let (mut document, (mut from, mut to)) = session.open_stream(call(bytes)).await?;
+    let (_, (mut from, mut to)) = session.open_stream(call(bytes)).await?;
     let sending = async {
         let mut file = BufReader::with_capacity(BUFFER_BYTES, file.take(bytes));
-        // If sending fails, the node reports the reason or the connection ends, and `answer` sees either.
+        // If sending fails, the node reports the reason or the connection ends, and `last_document` sees either.
         let _ = copy_buf(&mut file, &mut to).await;
-        // A broken connection is reported by `answer`.
+        // A broken connection is reported by `last_document`.
         let _ = to.flush().await;
         pending().await
     };
-    let answer = async {
-        loop {
-            match frame::read(&mut from).await.map_err(Failure::stream_broke)? {
-                Some(Reply::End) => return Ok(document),
-                Some(Reply::Item(item)) => document = item,
-                Some(Reply::Error(refusal)) => return Err(refusal.into()),
-                Some(_) => {}
-                None => return Err(Failure::stream_broke(io::ErrorKind::UnexpectedEof)),
-            }
-        }
-    };
+    let progress = Progress::new();
     tokio::select! {
-        done = answer => done,
+        done = last_document(&mut from, &progress) => done,
         never = sending => never,
     }
 }
