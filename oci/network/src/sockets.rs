@@ -4,10 +4,7 @@
 //! `netlink-packet-sock-diag` does not support this, so the two requests are encoded here, following
 //! `inet_diag.h`.
 
-use std::{
-    io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddrV4},
-};
+use std::{io, net::SocketAddrV4};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use sys::os::tolerate;
@@ -35,15 +32,9 @@ pub(crate) fn abort(socket: &mut Socket, local: SocketAddrV4, remote: SocketAddr
     let mut found = None;
     let asked = request(FIND, local, remote, ANY);
     tolerate(libc::ENOENT, socket.ask(asked, NLM_F_ACK, |answer| found = Found::read(&answer)))?;
-    found
-        .filter(|found| OPEN.contains(&found.state))
-        .map_or(Ok(false), |found| destroy(socket, &Found { local, remote, ..found }))
-}
-
-/// Destroys a socket, and returns whether it still existed.
-fn destroy(socket: &mut Socket, found: &Found) -> io::Result<bool> {
-    let asked = request(DESTROY, found.local, found.remote, found.cookie);
-    Ok(tolerate(libc::ENOENT, socket.ask(asked, NLM_F_ACK, |_| {}))?.is_some())
+    let Some(found) = found.filter(|found| OPEN.contains(&found.state)) else { return Ok(false) };
+    let destroy = request(DESTROY, local, remote, found.cookie);
+    Ok(tolerate(libc::ENOENT, socket.ask(destroy, NLM_F_ACK, |_| {}))?.is_some())
 }
 
 fn request(kind: u16, local: SocketAddrV4, remote: SocketAddrV4, cookie: [u8; 8]) -> Raw {
@@ -63,28 +54,12 @@ fn request(kind: u16, local: SocketAddrV4, remote: SocketAddrV4, cookie: [u8; 8]
 /// A socket, as described at the start of a response.
 struct Found {
     state: u8,
-    local: SocketAddrV4,
-    remote: SocketAddrV4,
     cookie: [u8; 8],
 }
 
 impl Found {
-    /// Parses a response, or returns `None` for a socket with native IPv6 addresses.
     fn read(answer: &Raw) -> Option<Found> {
         let content = &answer.content;
-        let port = |at: usize| Some(u16::from_be_bytes(*content.get(at..)?.first_chunk()?));
-        let address = |at: usize| {
-            let bytes: [u8; 16] = *content.get(at..)?.first_chunk()?;
-            match i32::from(*content.first()?) {
-                libc::AF_INET6 => Ipv6Addr::from(bytes).to_ipv4_mapped(),
-                _ => Some(Ipv4Addr::from(*bytes.first_chunk()?)),
-            }
-        };
-        Some(Found {
-            state: *content.get(1)?,
-            local: SocketAddrV4::new(address(8)?, port(4)?),
-            remote: SocketAddrV4::new(address(24)?, port(6)?),
-            cookie: *content.get(44..)?.first_chunk()?,
-        })
+        Some(Found { state: *content.get(1)?, cookie: *content.get(44..)?.first_chunk()? })
     }
 }
