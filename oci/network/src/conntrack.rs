@@ -56,29 +56,27 @@ pub(crate) fn make_room() {
 /// even if the table is empty.
 pub(crate) fn find(is_meant: impl Fn(&Flow) -> bool) -> io::Result<Vec<Flow>> {
     let mut found = Vec::new();
-    Socket::open(NETLINK_NETFILTER)?.ask(message(GET), NLM_F_DUMP, |entry| {
-        found.extend(entry.content.get(4..).and_then(parse).filter(&is_meant));
-    })?;
+    dump(|entry| found.extend(parse(entry).filter(&is_meant)))?;
     Ok(found)
 }
 
 /// Visits all flows, including closed connections that still have an entry.
 pub(crate) fn visit_all(mut visit: impl FnMut(Flow)) -> io::Result<()> {
-    Socket::open(NETLINK_NETFILTER)?.ask(message(GET), NLM_F_DUMP, |entry| {
-        if let Some(flow) = entry.content.get(4..).and_then(parse_in_any_state) {
-            visit(flow);
-        }
-    })?;
-    Ok(())
+    dump(|entry| parse_in_any_state(entry).into_iter().for_each(&mut visit))
+}
+
+/// Passes the attributes of each entry to `read`.
+fn dump(mut read: impl FnMut(&[u8])) -> io::Result<()> {
+    let mut socket = Socket::open(NETLINK_NETFILTER)?;
+    socket.ask(message(GET), NLM_F_DUMP, |entry| read(entry.content.get(4..).unwrap_or_default()))
 }
 
 /// Counts the entries of each client, whatever their protocol and state. Deletes those of the `departed` clients.
 pub(crate) fn count_by_client(departed: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeMap<Ipv4Addr, u64>> {
-    let mut socket = Socket::open(NETLINK_NETFILTER)?;
     let mut counts: BTreeMap<Ipv4Addr, u64> = BTreeMap::new();
     let mut stale = Vec::new();
-    socket.ask(message(GET), NLM_F_DUMP, |entry| {
-        let Some(tuple) = attribute(entry.content.get(4..).unwrap_or_default(), &[ORIGINAL]) else { return };
+    dump(|entry| {
+        let Some(tuple) = attribute(entry, &[ORIGINAL]) else { return };
         let Some(source) = attribute(tuple, &[1, 1]).and_then(|bytes| bytes.first_chunk::<4>()) else {
             return;
         };
@@ -89,10 +87,9 @@ pub(crate) fn count_by_client(departed: &BTreeSet<Ipv4Addr>) -> io::Result<BTree
             *counts.entry(client).or_default() += 1;
         }
     })?;
+    let mut socket = Socket::open(NETLINK_NETFILTER)?;
     for tuple in stale {
-        let mut request = message(DELETE);
-        add_attribute(&mut request.content, ORIGINAL | NESTED, &tuple);
-        tolerate(libc::ENOENT, socket.ask(request, NLM_F_ACK, drop))?;
+        ask_about(&mut socket, DELETE, &tuple)?;
     }
     Ok(counts)
 }
@@ -100,7 +97,7 @@ pub(crate) fn count_by_client(departed: &BTreeSet<Ipv4Addr>) -> io::Result<BTree
 /// Deletes the entries of these flows, so that their next packets are routed by the current rules.
 pub(crate) fn forget(flows: &[Flow]) -> io::Result<()> {
     let mut socket = Socket::open(NETLINK_NETFILTER)?;
-    flows.iter().try_for_each(|flow| ask_about(&mut socket, DELETE, flow).map(drop))
+    flows.iter().try_for_each(|flow| ask_about(&mut socket, DELETE, &flow.tuple).map(drop))
 }
 
 /// Like [`forget`], but keeps the flows whose state has changed since they were found. Returns the number of
@@ -109,8 +106,8 @@ pub(crate) fn forget_unchanged(flows: &[Flow]) -> io::Result<usize> {
     let mut socket = Socket::open(NETLINK_NETFILTER)?;
     let mut count = 0;
     for flow in flows {
-        if ask_about(&mut socket, GET, flow)?.as_ref() == Some(flow) {
-            ask_about(&mut socket, DELETE, flow)?;
+        if ask_about(&mut socket, GET, &flow.tuple)?.as_ref() == Some(flow) {
+            ask_about(&mut socket, DELETE, &flow.tuple)?;
             count += 1;
         }
     }
@@ -118,9 +115,9 @@ pub(crate) fn forget_unchanged(flows: &[Flow]) -> io::Result<usize> {
 }
 
 /// Sends a request about one entry, and returns the flow in the response, if there is one.
-fn ask_about(socket: &mut Socket, kind: u8, flow: &Flow) -> io::Result<Option<Flow>> {
+fn ask_about(socket: &mut Socket, kind: u8, tuple: &[u8]) -> io::Result<Option<Flow>> {
     let mut request = message(kind);
-    add_attribute(&mut request.content, ORIGINAL | NESTED, &flow.tuple);
+    add_attribute(&mut request.content, ORIGINAL | NESTED, tuple);
     let mut found = None;
     let asked = socket.ask(request, NLM_F_ACK, |entry| found = entry.content.get(4..).and_then(parse));
     // The flow may have ended in the meantime.

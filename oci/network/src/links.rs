@@ -134,17 +134,10 @@ pub(crate) fn route(to: Ipv4Net, attributes: Vec<RouteAttribute>) -> RouteMessag
     route
 }
 
-/// Enables the loopback interface of a namespace.
-pub(crate) fn loopback(inside: &mut Socket) -> Result<(), Error> {
-    set_up(inside, LOOPBACK)
-}
-
 /// Enables a link.
 pub(crate) fn set_up(socket: &mut Socket, index: u32) -> Result<(), Error> {
-    let requests = vec![(CHANGE, up(link(index, Vec::new())))];
-    socket
-        .request(requests)
-        .map_err(|e| Error::step(format!("enable the network interface {index}"))(e.source))
+    let enabled = socket.change(CHANGE, up(link(index, Vec::new())));
+    enabled.map_err(Error::step(format!("enable the network interface {index}")))
 }
 
 /// Replaces a link's default queueing discipline with `noqueue`. A TUN device has its own queues, but the kernel
@@ -155,7 +148,7 @@ pub(crate) fn remove_default_qdisc(host: &mut Socket, index: u32) {
     let mut content = [0, index, 0, ROOT, 0].map(u32::to_ne_bytes).concat();
     add_attribute(&mut content, libc::TCA_KIND, b"noqueue\0");
     // The kernel refuses if the default has been replaced already. The link works either way.
-    let _ = host.request(vec![(NEW, Raw { kind: libc::RTM_NEWQDISC, content })]);
+    let _ = host.change(NEW, Raw { kind: libc::RTM_NEWQDISC, content });
 }
 
 /// Creates a pair of links, with the container's end in `namespace`. That end is still down.
@@ -176,8 +169,8 @@ pub(crate) fn create(host: &mut Socket, pair: &Link, namespace: &Namespace) -> R
     let mut outer = end(&pair.name, pair.node_mac());
     outer.push(LinkAttribute::Group(pair.group));
     outer.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Veth), peer]));
-    host.request(vec![(NEW, up(link(0, outer)))])
-        .map_err(|e| Error::feature(format!("create the link {}", pair.name), Feature::LINKS)(e.source))
+    host.change(NEW, up(link(0, outer)))
+        .map_err(Error::feature(format!("create the link {}", pair.name), Feature::LINKS))
 }
 
 /// Gives the container its address, and adds the routes on both sides.
@@ -223,16 +216,15 @@ pub(crate) fn reroute(
     node: Ipv4Addr,
 ) -> Result<(), Error> {
     let Some(index) = index(host, name)? else { return Ok(()) };
-    let written = host.request(vec![(REPLACE, container_route(index, container, node))]);
-    tolerate(libc::ENETDOWN, tolerate(libc::ENODEV, written.map_err(|refused| refused.source)))
-        .map(drop)
-        .map_err(Error::step(format!("add a route to {container}")))
+    let written = host.change(REPLACE, container_route(index, container, node));
+    let written = tolerate(libc::ENETDOWN, tolerate(libc::ENODEV, written));
+    written.map(drop).map_err(Error::step(format!("add a route to {container}")))
 }
 
 /// Removes a link together with its peer. A missing link is not an error.
 pub(crate) fn remove(host: &mut Socket, name: &str) -> Result<(), Error> {
     let gone = link(0, vec![LinkAttribute::IfName(name.into())]);
-    let removed = host.request(vec![(CHANGE, Message::DelLink(gone))]).map_err(|refused| refused.source);
+    let removed = host.change(CHANGE, Message::DelLink(gone));
     tolerate(libc::ENODEV, removed).map(drop).map_err(|e| Error::step(format!("remove the link {name}"))(e))
 }
 

@@ -82,6 +82,11 @@ impl Socket {
         Ok(())
     }
 
+    /// Sends one request, and waits for its acknowledgement.
+    pub(crate) fn change(&mut self, flags: u16, message: impl NetlinkSerializable) -> io::Result<()> {
+        self.request(vec![(flags, message)]).map_err(|refused| refused.source)
+    }
+
     /// List all objects of a kind. Skips those that cannot be parsed (from a newer kernel or other programs).
     pub(crate) fn dump<M: NetlinkSerializable + NetlinkDeserializable>(
         &mut self,

@@ -107,7 +107,7 @@ pub(crate) fn install(host: &mut Socket, node: u64, topology: &Topology, plan: &
     for &address in &addresses {
         let mut message = links::address(LOOPBACK, address);
         message.attributes.push(label(node));
-        let added = host.request(vec![(NEW, Message::NewAddress(message))]).map_err(|refused| refused.source);
+        let added = host.change(NEW, Message::NewAddress(message));
         tolerate(libc::EEXIST, added).map_err(Error::step(format!("add the address {address}")))?;
     }
 
@@ -161,19 +161,19 @@ fn remove_except(
     let mut requests = Vec::new();
     for route in list(host)? {
         if is_own(&route, node) && destination(&route).is_some_and(|to| !routed.contains(&to)) {
-            requests.push((CHANGE, Message::DelRoute(route)));
+            requests.push(Message::DelRoute(route));
         }
     }
     for found in list_addresses(host)? {
         let is_needed =
             |address: &Ipv4Addr| found.attributes.contains(&AddressAttribute::Local(IpAddr::V4(*address)));
         if found.attributes.contains(&label(node)) && !addresses.iter().any(is_needed) {
-            requests.push((CHANGE, Message::DelAddress(found)));
+            requests.push(Message::DelAddress(found));
         }
     }
     for request in requests {
         // A route may have disappeared together with the mesh device.
-        tolerate(libc::ESRCH, host.request(vec![request]).map_err(|refused| refused.source))
+        tolerate(libc::ESRCH, host.change(CHANGE, request))
             .map_err(Error::step("remove the cell's routes and addresses"))?;
     }
     Ok(())

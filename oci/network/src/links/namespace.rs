@@ -39,7 +39,7 @@ impl Namespace {
     pub fn create() -> Result<Namespace, Error> {
         let made = ReturnGuard::new().and_then(|_home| enter());
         let mut made = made.map_err(Error::feature("make a network namespace", Feature::NAMESPACES))?;
-        links::loopback(&mut made.inside)?;
+        links::set_up(&mut made.inside, links::LOOPBACK)?;
         Ok(made)
     }
 

@@ -39,17 +39,14 @@ pub(crate) fn park(host: &mut Socket, node: u64, address: Ipv4Addr) -> Result<()
     };
     let mut parked = parked_route(parking, address);
     parked.attributes.push(RouteAttribute::PrefSource(RouteAddress::Inet(gateway(address))));
-    host.request(vec![(REPLACE, Message::NewRoute(parked))])
-        .map_err(|refused| Error::step(format!("add a route to {address}"))(refused.source))
+    host.change(REPLACE, Message::NewRoute(parked)).map_err(Error::step(format!("add a route to {address}")))
 }
 
 /// Removes the route for an address. A missing route is not an error.
 pub(crate) fn unpark(host: &mut Socket, node: u64, address: Ipv4Addr) -> Result<(), Error> {
     let Some(parking) = index(host, &name(node))? else { return Ok(()) };
-    let removed = host.request(vec![(CHANGE, Message::DelRoute(parked_route(parking, address)))]);
-    tolerate(libc::ESRCH, removed.map_err(|refused| refused.source))
-        .map(drop)
-        .map_err(Error::step(format!("remove a route to {address}")))
+    let removed = host.change(CHANGE, Message::DelRoute(parked_route(parking, address)));
+    tolerate(libc::ESRCH, removed).map(drop).map_err(Error::step(format!("remove a route to {address}")))
 }
 
 fn parked_route(parking: u32, address: Ipv4Addr) -> RouteMessage {
@@ -67,8 +64,7 @@ fn create(host: &mut Socket, node: u64) -> Result<u32, Error> {
     // After an unanswered ARP request, the kernel would tell the client that the host is unreachable.
     parking.header.flags = LinkFlags::Up | LinkFlags::Noarp;
     parking.header.change_mask = LinkFlags::Up | LinkFlags::Noarp;
-    host.request(vec![(NEW, Message::NewLink(parking))]).map_err(|refused| {
-        Error::feature("create the link for sleeping tasks", Feature::LINKS)(refused.source)
-    })?;
+    host.change(NEW, Message::NewLink(parking))
+        .map_err(Error::feature("create the link for sleeping tasks", Feature::LINKS))?;
     existing_index(host, &name(node))
 }

@@ -49,6 +49,7 @@ const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::IPv4;
 /// The name prefix of every agent's tables.
 const AGENTS: &str = "covey-";
 const GET_RULES: u16 = 10 << 8 | 7;
+const GET_ELEMENTS: u16 = 10 << 8 | 13;
 
 /// A message with its netlink flags.
 type Step = (u16, NfTablesMessage);
@@ -98,15 +99,9 @@ impl Table {
     }
 
     fn read(&mut self, table: &str, set: Set, found: &mut Elements) -> io::Result<()> {
-        const GET: u16 = 10 << 8 | 13;
-        let mut content = vec![u8::from(FAMILY), 0, 0, 0];
-        for (kind, name) in [(1, table), (2, &set.name())] {
-            add_attribute(&mut content, kind, &[name.as_bytes(), &[0]].concat());
-        }
-        let answered = self.socket.ask(Raw { kind: GET, content }, NLM_F_DUMP, |answer| {
+        let answered = self.list(FAMILY, GET_ELEMENTS, &[table, &set.name()], |answer| {
             // Parse by hand, because the netfilter crate takes seconds for a few thousand elements.
-            let lists =
-                attributes(answer.content.get(4..).unwrap_or_default()).filter(|(kind, _)| *kind == 3);
+            let lists = attributes(answer).filter(|(kind, _)| *kind == 3);
             for (_, element) in lists.flat_map(|(_, list)| attributes(list)) {
                 if let Some((key, data)) = parse(element, set) {
                     found.insert(set, key, data);
@@ -228,7 +223,9 @@ impl Table {
 
     fn add_sets_and_chains(&self, batch: &mut Batch) {
         batch.extend((1..).zip(Set::VARIANTS).map(|(id, set)| (NLM_F_CREATE, new_set(&self.name, id, *set))));
-        batch.extend(Chain::VARIANTS.iter().map(|chain| (NLM_F_CREATE, new_chain(&self.name, *chain))));
+        batch.extend(
+            Chain::VARIANTS.iter().map(|chain| create_chain(&self.name, &chain.name(), chain.base())),
+        );
     }
 
     fn add_rules(&self, batch: &mut Batch, layout: &Layout) {
@@ -259,16 +256,20 @@ impl Table {
         }
     }
 
-    /// Lists the rules of a table, and passes the attributes of each rule to `read`.
-    fn read_rules(
+    /// Lists rules or elements, and passes the attributes of each answer to `read`. `names` has the name of the table,
+    /// and for elements also that of the set.
+    fn list(
         &mut self,
         family: NetfilterProtoFamily,
-        table: &str,
+        kind: u16,
+        names: &[&str],
         mut read: impl FnMut(&[u8]),
     ) -> io::Result<()> {
         let mut content = vec![u8::from(family), 0, 0, 0];
-        add_attribute(&mut content, 1, &[table.as_bytes(), &[0]].concat());
-        self.socket.ask(Raw { kind: GET_RULES, content }, NLM_F_DUMP, |answer| {
+        for (number, name) in (1..).zip(names) {
+            add_attribute(&mut content, number, &[name.as_bytes(), &[0]].concat());
+        }
+        self.socket.ask(Raw { kind, content }, NLM_F_DUMP, |answer| {
             read(answer.content.get(4..).unwrap_or_default());
         })
     }
@@ -327,15 +328,15 @@ fn new_set(table: &str, id: u32, set: Set) -> NfTablesMessage {
     NfTablesMessage::NewSet(SetMessage { attributes })
 }
 
-fn new_chain(table: &str, chain: Chain) -> NfTablesMessage {
-    let mut attributes = vec![ChainAttribute::Table(table.into()), ChainAttribute::Name(chain.name())];
-    if let Some(BaseChain { kind, hook, priority }) = chain.base() {
+fn create_chain(table: &str, chain: &str, base: Option<BaseChain>) -> Step {
+    let mut attributes = vec![ChainAttribute::Table(table.into()), ChainAttribute::Name(chain.into())];
+    if let Some(BaseChain { kind, hook, priority }) = base {
         let hook = vec![Hook::Number(hook.into()), Hook::Priority(priority as u32)];
         attributes.extend([ChainAttribute::Hook(hook), ChainAttribute::Type(kind.into())]);
         // An existing chain keeps its policy unless one is given.
         attributes.push(ChainAttribute::Policy(libc::NF_ACCEPT as u32));
     }
-    NfTablesMessage::NewChain(ChainMessage { attributes })
+    (NLM_F_CREATE, NfTablesMessage::NewChain(ChainMessage { attributes }))
 }
 
 type Element = ListAttribute<SetElementAttribute>;

@@ -11,13 +11,13 @@ use ipnet::IpNet;
 use netlink_packet_core::NLM_F_CREATE;
 use netlink_packet_netfilter::{
     NetfilterProtoFamily,
-    nftables::{
-        ChainAttribute, ChainMessage, Hook, InetHookNumber, MetaKey, NfTablesMessage, Operator, SetAttribute,
-        SetFlags, SetMessage,
-    },
+    nftables::{InetHookNumber, MetaKey, NfTablesMessage, Operator, SetAttribute, SetFlags, SetMessage},
 };
 
-use super::{Batch, Table, append_rule, chain_of, counted_packets, create_table, delete_rules, delete_table};
+use super::{
+    BaseChain, Batch, GET_RULES, Table, append_rule, chain_of, counted_packets, create_chain, create_table,
+    delete_rules, delete_table,
+};
 use crate::nftables::expressions::{
     Rule, SYN, accept, client_has_more_than, comes_from, count, joined, jump_to, linked,
     more_connections_than, protocol, reset, tcp_flag, to_port, unanswered,
@@ -25,7 +25,7 @@ use crate::nftables::expressions::{
 
 const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::Inet;
 /// After the network policy and most firewalls.
-const PRIORITY: u32 = 100;
+const PRIORITY: i32 = 100;
 const CLIENTS: &str = "clients";
 const TOTAL: &str = "total";
 /// This chain has a rule only while the total limit is suspended.
@@ -91,11 +91,6 @@ struct Writer {
 }
 
 impl Writer {
-    fn chain(&mut self, name: &str, mut attributes: Vec<ChainAttribute>) {
-        attributes.extend([ChainAttribute::Table(self.table.clone()), ChainAttribute::Name(name.into())]);
-        self.batch.push((NLM_F_CREATE, NfTablesMessage::NewChain(ChainMessage { attributes })));
-    }
-
     fn set(&mut self, set: &ClientSet) {
         let attributes = vec![
             SetAttribute::Table(self.table.clone()),
@@ -118,10 +113,10 @@ impl Writer {
 
     fn limits(&mut self, links: &str, limits: &ConnectionLimits) {
         let base = limits.base_chain();
-        let hook = vec![Hook::Number(InetHookNumber::LocalIn.into()), Hook::Priority(PRIORITY)];
-        self.chain(&base, vec![ChainAttribute::Hook(hook), ChainAttribute::Type("filter".into())]);
+        let hook = BaseChain { kind: "filter", hook: InetHookNumber::LocalIn, priority: PRIORITY };
+        self.batch.push(create_chain(&self.table, &base, Some(hook)));
         for chain in [CLIENTS, TOTAL, SUSPENSION, PROBES] {
-            self.chain(chain, Vec::new());
+            self.batch.push(create_chain(&self.table, chain, None));
         }
         let connects_to = |port: u16| joined([tcp_flag(SYN), to_port(port, Operator::Equal), unanswered()]);
         for &port in &limits.ports {
@@ -201,7 +196,7 @@ impl Table {
     /// Returns the sum of the counters of each chain that has rules.
     fn admission_counters(&mut self) -> io::Result<BTreeMap<String, u64>> {
         let mut chains: BTreeMap<String, u64> = BTreeMap::new();
-        self.read_rules(FAMILY, &self.admission_name(), |rule| {
+        self.list(FAMILY, GET_RULES, &[&self.admission_name()], |rule| {
             if let Some(chain) = chain_of(rule) {
                 *chains.entry(chain.to_owned()).or_default() += counted_packets(rule).unwrap_or(0);
             }

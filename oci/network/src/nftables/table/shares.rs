@@ -7,13 +7,11 @@ use std::{
     net::Ipv4Addr,
 };
 
-use netlink_packet_core::NLM_F_CREATE;
-use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, Hook, InetHookNumber, MetaKey, NfTablesMessage, Operator,
-};
+use netlink_packet_netfilter::nftables::{InetHookNumber, MetaKey, Operator};
 
 use super::{
-    Batch, FAMILY, Table, append_rule, chain_of, counted_packets, create_table, delete_rules, delete_table,
+    BaseChain, Batch, FAMILY, GET_RULES, Table, append_rule, chain_of, counted_packets, create_chain,
+    create_table, delete_rules, delete_table,
 };
 use crate::{
     links::ALL_LINKS,
@@ -89,14 +87,13 @@ impl Writer {
             self.batch.push(delete_rules(&self.table, Some(name)));
             return;
         }
-        let mut attributes =
-            vec![ChainAttribute::Table(self.table.clone()), ChainAttribute::Name(name.into())];
-        if name == BASE || name == INCOMING_BASE {
-            let priority = if name == BASE { PRIORITY } else { INCOMING_PRIORITY };
-            let hook = vec![Hook::Number(InetHookNumber::PreRouting.into()), Hook::Priority(priority as u32)];
-            attributes.extend([ChainAttribute::Hook(hook), ChainAttribute::Type("filter".into())]);
-        }
-        self.batch.push((NLM_F_CREATE, NfTablesMessage::NewChain(ChainMessage { attributes })));
+        let hook = |priority| BaseChain { kind: "filter", hook: InetHookNumber::PreRouting, priority };
+        let base = match name {
+            BASE => Some(hook(PRIORITY)),
+            INCOMING_BASE => Some(hook(INCOMING_PRIORITY)),
+            _ => None,
+        };
+        self.batch.push(create_chain(&self.table, name, base));
     }
 
     fn rule<const N: usize>(&mut self, chain: &str, parts: [Rule; N]) {
@@ -188,7 +185,7 @@ impl Table {
     /// Returns the counters of each share, in the order in which they were written.
     pub(crate) fn read_dropped(&mut self) -> io::Result<Vec<Dropped>> {
         let mut all = BTreeMap::new();
-        self.read_rules(FAMILY, &self.shares_name(), |rule| {
+        self.list(FAMILY, GET_RULES, &[&self.shares_name()], |rule| {
             add_counter(rule, &mut all);
         })?;
         Ok(all.into_values().collect())
