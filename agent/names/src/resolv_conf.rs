@@ -36,10 +36,8 @@ fn settings(text: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// The servers that a host's `resolv.conf` names.
 pub(crate) fn servers(text: &str) -> Vec<SocketAddr> {
-    let named = text.lines().filter_map(|line| {
-        let mut words = line.split_whitespace();
-        if words.next() != Some("nameserver") { None } else { server(words.next()?) }
-    });
+    let lines = settings(text).filter(|(keyword, _)| *keyword == "nameserver");
+    let named = lines.filter_map(|(_, value)| server(value.split_whitespace().next()?));
     let mut servers: Vec<_> = named.take(MAX_SERVERS).collect();
     if servers.is_empty() {
         servers.push((Ipv4Addr::LOCALHOST, DNS_PORT).into());

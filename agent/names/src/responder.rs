@@ -26,7 +26,7 @@ use crate::{
     meaning::Domain,
     overloads::Overloads,
     resolv_conf,
-    zone::Header,
+    zone::Zone,
     zone_file::ZoneFile,
 };
 
@@ -372,7 +372,7 @@ impl Server {
 /// Returns the address that identifies a client, or `None` if the client is not allowed. The socket listens on
 /// all addresses, but serves only local tasks and programs, because an open resolver can be abused for
 /// amplification attacks.
-fn identify(header: &Header, Asker { asked, client, .. }: Asker) -> Option<Ipv4Addr> {
+fn identify(header: &Zone, Asker { asked, client, .. }: Asker) -> Option<Ipv4Addr> {
     if header.clients.contains_key(client.ip()) {
         return Some(*client.ip());
     }

@@ -20,7 +20,7 @@ pub(crate) const ZONE_FILE: &str = "zone";
 const NEW_ZONE_FILE: &str = "zone.new";
 
 /// The names of a cell, as a node knows them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Zone {
     /// The cell's name.
     pub cell: String,
@@ -32,14 +32,20 @@ pub struct Zone {
     /// task on a private network by its source address.
     pub clients: BTreeMap<Ipv4Addr, String>,
     /// The clients whose queries are never forwarded. They get SERVFAIL for names outside the cell.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub internal: BTreeSet<Ipv4Addr>,
     /// The clients whose queries go to servers of their own instead of the host's. With an empty list, they go
     /// nowhere. The responder sends from the host's network, so list only servers that the client may reach.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub servers: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
-    /// `None` if the cell has no proxy.
-    pub sites: Option<Sites>,
     /// The stacks that have tasks on this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stacks: Vec<Stack>,
+    /// `None` if the cell has no proxy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sites: Option<Sites>,
+    /// These are not serialized with the other fields, because each has its own line in the file.
+    #[serde(skip)]
     pub jobs: Vec<JobEntry>,
 }
 
@@ -111,18 +117,10 @@ pub struct TaskEntry {
 
 /// The first line of the file.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Header {
-    pub(crate) cell: String,
-    pub(crate) suffix: String,
-    pub(crate) clients: BTreeMap<Ipv4Addr, String>,
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) internal: BTreeSet<Ipv4Addr>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) servers: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) stacks: Vec<Stack>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) sites: Option<Sites>,
+pub(crate) struct Header<Z> {
+    /// A [`Zone`], or a reference to one.
+    #[serde(flatten)]
+    pub(crate) zone: Z,
     /// The number of lines that follow, which is used to detect a truncated file.
     pub(crate) jobs: usize,
 }
@@ -153,17 +151,7 @@ impl Zone {
         }
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         let mut file = BufWriter::new(file);
-        let header = Header {
-            cell: self.cell.clone(),
-            suffix: self.suffix.clone(),
-            clients: self.clients.clone(),
-            internal: self.internal.clone(),
-            servers: self.servers.clone(),
-            stacks: self.stacks.clone(),
-            sites: self.sites.clone(),
-            jobs: self.jobs.len(),
-        };
-        write_line(&mut file, &header)?;
+        write_line(&mut file, &Header { zone: self, jobs: self.jobs.len() })?;
         self.jobs.iter().try_for_each(|job| write_line(&mut file, job))?;
         file.into_inner().map_err(io::IntoInnerError::into_error)?;
         replace_file(&new, &path)

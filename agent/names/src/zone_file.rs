@@ -32,7 +32,8 @@ type FileId = (u64, u64, (i64, i64));
 
 /// A complete zone. The agent never writes into it: it replaces the file.
 pub(crate) struct OpenZone {
-    pub(crate) header: Header,
+    /// Everything but the jobs.
+    pub(crate) header: Zone,
     file: File,
     hasher: RandomState,
     /// Sorted by the hash of owner and name.
@@ -107,7 +108,7 @@ impl OpenZone {
         let mut reader = BufReader::new(file.take(size));
         let mut line = Vec::new();
         let mut start = reader.read_until(b'\n', &mut line)?;
-        let header: Header = serde_json::from_slice(&line)?;
+        let header: Header<Zone> = serde_json::from_slice(&line)?;
         // The smallest line has more than 32 bytes.
         let expected = header.jobs.min(size as usize / 32);
         let hasher = RandomState::new();
@@ -130,7 +131,8 @@ impl OpenZone {
         addresses.sort_unstable();
         addresses.dedup_by_key(|(address, _)| *address);
         addresses.shrink_to_fit();
-        Ok(OpenZone { header, file: reader.into_inner().into_inner(), hasher, jobs, addresses })
+        let file = reader.into_inner().into_inner();
+        Ok(OpenZone { header: header.zone, file, hasher, jobs, addresses })
     }
 
     pub(crate) fn job(&self, owner: &str, name: &str) -> io::Result<Option<JobEntry>> {
