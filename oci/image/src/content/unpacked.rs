@@ -8,13 +8,12 @@ use std::{
     ffi::CStr,
     fs::{self, File},
     io,
-    os::fd::AsRawFd,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
-use nix::unistd::syncfs;
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr, syncfs};
 
 use super::{
     Error, Lease, Store,
@@ -82,11 +81,8 @@ impl Store {
             return true;
         }
         let mut hex = [0_u8; 64];
-        // SAFETY: the name ends with a zero byte, and the buffer has the given length.
-        let length = unsafe {
-            libc::fgetxattr(blob.as_raw_fd(), DIFF_ID_ATTRIBUTE.as_ptr(), hex.as_mut_ptr().cast(), hex.len())
-        };
-        length > 0 && hex.as_slice() == layer.diff_id.hex().as_bytes()
+        fgetxattr(&blob, DIFF_ID_ATTRIBUTE, &mut hex).is_ok()
+            && hex.as_slice() == layer.diff_id.hex().as_bytes()
     }
 
     /// Records that the blob has its diff id. After a failure, the blob is only verified once more.
@@ -94,17 +90,8 @@ impl Store {
         if !self.is_verified(layer)
             && let Ok(blob) = self.open_blob("layer", &layer.blob)
         {
-            let hex = layer.diff_id.hex();
-            // SAFETY: the name ends with a zero byte, and the value has the given length.
-            unsafe {
-                libc::fsetxattr(
-                    blob.as_raw_fd(),
-                    DIFF_ID_ATTRIBUTE.as_ptr(),
-                    hex.as_ptr().cast(),
-                    hex.len(),
-                    0,
-                )
-            };
+            // The attribute only saves work.
+            let _ = fsetxattr(&blob, DIFF_ID_ATTRIBUTE, layer.diff_id.hex().as_bytes(), XattrFlags::empty());
         }
     }
 
@@ -205,7 +192,7 @@ impl Store {
         }
         // One flush of the file system for all files of the layer, before it gets its final name.
         let dir = File::open(temp.path()).map_err(Error::io("open", temp.path()))?;
-        syncfs(dir.as_raw_fd()).map_err(|errno| Error::io("flush the layer", temp.path())(errno.into()))?;
+        syncfs(&dir).map_err(|errno| Error::io("flush the layer", temp.path())(errno.into()))?;
         let path = self.layer_path(&layer.chain_id);
         fs::rename(temp.path(), &path).map_err(Error::io("rename the layer to", &path))?;
         sync_dir(&self.layers())?;

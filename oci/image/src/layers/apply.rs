@@ -2,14 +2,15 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag};
-use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, mknodat};
-use nix::unistd::{Gid, LinkatFlags, Uid, fchownat, linkat, symlinkat};
+use rustix::fs::{
+    AtFlags, FileType, Gid, Mode, OFlags, Uid, XattrFlags, chmodat, chownat, fsetxattr, linkat, mknodat,
+    symlinkat,
+};
+use rustix::io::Errno;
 
 use super::archive::{Archive, Entry, Kind};
 use super::fault::{Fault, shown};
@@ -81,7 +82,7 @@ impl<'l> Applier<'l> {
             let dir = self.make_directory(&parent, name)?;
             return self.directory_entry(&dir, &names, entry);
         }
-        if tree::stat(parent.as_raw_fd(), name).is_ok() {
+        if tree::stat(&parent, name).is_ok() {
             self.tree.remove(&parent, name)?;
         }
         match &entry.kind {
@@ -92,26 +93,25 @@ impl<'l> Applier<'l> {
                 if target.is_empty() || target.len() > 4095 || target.contains(&0) {
                     return Err(Fault::SymlinkTarget);
                 }
-                let linked = symlinkat(target.as_slice(), Some(parent.as_raw_fd()), *name);
+                let linked = symlinkat(target.as_slice(), &parent, *name);
                 linked.map_err(Fault::io("create the symbolic link"))?;
             }
             _ => {
-                let mode = Mode::from_bits_truncate(0o600);
-                let made = mknodat(Some(parent.as_raw_fd()), *name, SFlag::S_IFIFO, mode, 0);
+                let mode = Mode::from_raw_mode(0o600);
+                let made = mknodat(&parent, *name, FileType::Fifo, mode, 0);
                 made.map_err(Fault::io("make the fifo"))?;
             }
         }
-        let dir = Some(parent.as_raw_fd());
-        let owner = (Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)));
-        let owned = fchownat(dir, *name, owner.0, owner.1, AtFlags::AT_SYMLINK_NOFOLLOW);
+        let uid = Uid::from_raw(entry.uid);
+        let gid = Gid::from_raw(entry.gid);
+        let owned = chownat(&parent, *name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW);
         owned.map_err(Fault::io("set the owner"))?;
         if matches!(entry.kind, Kind::Fifo) {
             // This call follows links, but the name is that of the FIFO just created.
-            let mode = Mode::from_bits_truncate(entry.mode);
-            let set = fchmodat(dir, *name, mode, FchmodatFlags::FollowSymlink);
+            let set = chmodat(&parent, *name, Mode::from_raw_mode(entry.mode), AtFlags::empty());
             set.map_err(Fault::io("set the mode"))?;
         }
-        tree::set_time(parent.as_raw_fd(), name, entry.mtime)
+        tree::set_time(&parent, name, entry.mtime)
     }
 
     /// Set the times of directories, after all entries were written.
@@ -120,7 +120,7 @@ impl<'l> Applier<'l> {
             let names = path::components(&path, self.limits)?;
             // A later entry may have replaced the directory by something else, which has its own time.
             if let Ok(dir) = self.tree.find(&names) {
-                tree::set_time(dir.as_raw_fd(), OsStr::new("."), mtime)?;
+                tree::set_time(&dir, OsStr::new("."), mtime)?;
             }
         }
         Ok(())
@@ -132,11 +132,11 @@ impl<'l> Applier<'l> {
         if matches!(hidden.as_bytes(), b"" | b"." | b"..") {
             return Err(Fault::Whiteout(hidden.to_string_lossy().into_owned()));
         }
-        match tree::stat(parent.as_raw_fd(), hidden) {
-            Err(Errno::ENOENT) => tree::make_whiteout(parent.as_raw_fd(), hidden),
+        match tree::stat(parent, hidden) {
+            Err(Errno::NOENT) => tree::make_whiteout(parent, hidden),
             Err(error) => Err(Fault::io("stat the target of the whiteout")(error)),
-            Ok(stat) if tree::kind(&stat) == SFlag::S_IFDIR => {
-                let dir = tree::open_directory(parent.as_raw_fd(), hidden);
+            Ok(stat) if tree::kind(&stat) == FileType::Directory => {
+                let dir = tree::open_directory(parent, hidden);
                 tree::set_opaque(&dir.map_err(Fault::io("open the directory"))?)
             }
             Ok(_) => Ok(()),
@@ -145,15 +145,15 @@ impl<'l> Applier<'l> {
 
     /// Create or open the directory `name`. A whiteout there makes it opaque; anything else is replaced.
     fn make_directory(&mut self, parent: &OwnedFd, name: &OsStr) -> Result<OwnedFd, Fault> {
-        let present = tree::stat(parent.as_raw_fd(), name).ok().map(|stat| tree::kind(&stat));
-        if present == Some(SFlag::S_IFDIR) {
-            return tree::open_directory(parent.as_raw_fd(), name).map_err(Fault::io("open the directory"));
+        let present = tree::stat(parent, name).ok().map(|stat| tree::kind(&stat));
+        if present == Some(FileType::Directory) {
+            return tree::open_directory(parent, name).map_err(Fault::io("open the directory"));
         }
         if present.is_some() {
             self.tree.remove(parent, name)?;
         }
-        let dir = tree::make_directory(parent.as_raw_fd(), name)?;
-        if present == Some(SFlag::S_IFCHR) {
+        let dir = tree::make_directory(parent, name)?;
+        if present == Some(FileType::CharacterDevice) {
             tree::set_opaque(&dir)?;
         }
         Ok(dir)
@@ -177,8 +177,8 @@ impl<'l> Applier<'l> {
         entry: &Entry,
         archive: &mut Archive<'_, R>,
     ) -> Result<(), Fault> {
-        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL;
-        let fd = tree::open(parent.as_raw_fd(), name, flags, Mode::from_bits_truncate(0o600));
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
+        let fd = tree::open(parent, name, flags, Mode::from_raw_mode(0o600));
         let file = std::fs::File::from(fd.map_err(Fault::io("make the file"))?);
         let mut prepaid = PREPAID_BYTES;
         while let n @ 1.. = archive.read_content(&mut self.buffer)? {
@@ -187,7 +187,7 @@ impl<'l> Applier<'l> {
             self.writeback.write(&file, &self.buffer[..n]).map_err(Fault::io("write the file"))?;
         }
         set_attributes(&OwnedFd::from(file), entry)?;
-        tree::set_time(parent.as_raw_fd(), name, entry.mtime)
+        tree::set_time(parent, name, entry.mtime)
     }
 
     fn hard_link(&mut self, parent: &OwnedFd, name: &OsStr, target: &[u8]) -> Result<(), Fault> {
@@ -201,21 +201,22 @@ impl<'l> Applier<'l> {
         };
         let from = match self.tree.find(target_parents) {
             Ok(from) => from,
-            Err(Errno::ENOENT) => return Err(missing()),
-            Err(Errno::ENOTDIR | Errno::ELOOP) => {
+            Err(Errno::NOENT) => return Err(missing()),
+            Err(Errno::NOTDIR | Errno::LOOP) => {
                 return Err(self.tree.obstacle(target_parents).map_or_else(missing, refused));
             }
             Err(error) => return Err(Fault::io("open the directory of the hard link's target")(error)),
         };
-        let stat = tree::stat(from.as_raw_fd(), target_name).map_err(|_| missing())?;
+        let stat = tree::stat(&from, target_name).map_err(|_| missing())?;
         match tree::kind(&stat) {
-            SFlag::S_IFDIR => return Err(Fault::HardLinkKind { target: shown(target), kind: "a directory" }),
-            SFlag::S_IFCHR => return Err(missing()),
+            FileType::Directory => {
+                return Err(Fault::HardLinkKind { target: shown(target), kind: "a directory" });
+            }
+            FileType::CharacterDevice => return Err(missing()),
             // A hard link to a symbolic link refers to the link itself; it is not followed.
             _ => {}
         }
-        let flags = LinkatFlags::empty();
-        let linked = linkat(Some(from.as_raw_fd()), *target_name, Some(parent.as_raw_fd()), name, flags);
+        let linked = linkat(&from, *target_name, parent, name, AtFlags::empty());
         linked.map_err(Fault::io("create the hard link"))
     }
 }
@@ -234,13 +235,16 @@ fn set_attributes(file: &OwnedFd, entry: &Entry) -> Result<(), Fault> {
         if !needed && !name.starts_with(b"user.") && !name.starts_with(b"system.posix_acl_") {
             continue;
         }
-        match tree::set_xattr(file, name, value) {
+        match fsetxattr(file, name.as_slice(), value, XattrFlags::empty()) {
             // Not every file system supports user attributes and ACLs, and few images need them. Capabilities are
             // essential.
-            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) && !needed => {
+            Err(Errno::OPNOTSUPP) if !needed => {
                 tracing::debug!("the filesystem of the unpacked layers has no {shown_name}");
             }
-            set => set.map_err(|source| Fault::Xattr { name: shown_name, size: value.len(), source })?,
+            Err(error) => {
+                return Err(Fault::Xattr { name: shown_name, size: value.len(), source: error.into() });
+            }
+            Ok(()) => {}
         }
     }
     Ok(())
