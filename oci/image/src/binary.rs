@@ -198,16 +198,13 @@ fn copy(exe: &Executable<'_>, write: &mut dyn FnMut(&[u8]) -> io::Result<()>) ->
 fn write_document(
     store: &Store,
     lease: &mut Lease,
-    media_type: &str,
+    media_type: &'static str,
     document: &impl serde::Serialize,
 ) -> Result<Descriptor, Error> {
     let bytes =
         serde_json::to_vec(document).map_err(|error| Error::io("encode", media_type)(error.into()))?;
     let digest = Digest::of(&bytes);
-    let mut temp = store.temp();
-    let mut file = File::create_new(temp.path()).map_err(Error::io("make the file", temp.path()))?;
-    file.write_all(&bytes).map_err(Error::io("write the blob", temp.path()))?;
-    lease.pin(&digest);
-    store.adopt_blob(&mut temp, &file, &digest)?;
-    Ok(Descriptor::new(media_type, digest, bytes.len() as u64))
+    let size = bytes.len() as u64;
+    store.insert_blob(lease, media_type, &digest, size, &mut bytes.as_slice(), &mut |_| {})?;
+    Ok(Descriptor::new(media_type, digest, size))
 }

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::{Error, Found, check, files::Files};
 use crate::{
+    content,
     digest::{Digest, Hasher},
     documents::{CONFIG, Descriptor, ImageConfig, LAYER_TAR, MAX_LAYERS, Manifest},
     processor::ARCHITECTURE,
@@ -68,7 +69,7 @@ fn describe(files: &Files, layer: &str) -> Result<Descriptor, Error> {
     let (file, size) = files.open_file(layer, "manifest.json")?;
     let mut hasher = Hasher::default();
     let copied = io::copy(&mut file.take(size), &mut hasher);
-    copied.map_err(|source| Error::Io { doing: "read", path: files.path.join(layer), source })?;
+    copied.map_err(content::Error::io("read", files.path.join(layer)))?;
     let (digest, found) = hasher.finish();
     if found < size {
         return Err(Error::Truncated { path: files.path.clone(), file: layer.into() });

@@ -1,17 +1,13 @@
-use std::io;
 use std::path::PathBuf;
 
 use crate::content;
 use crate::digest::Digest;
-use crate::disk::hint;
 use crate::layers::Fault;
 use crate::reference;
 
 /// Why an image could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{doing} {}: {source}{}", path.display(), hint(source))]
-    Io { doing: &'static str, path: PathBuf, source: io::Error },
     #[error("{} is neither a file nor a directory: save its content in a file and load that", path.display())]
     NotAFile { path: PathBuf },
     #[error("{} is not an image: it has neither index.json (OCI layout) nor manifest.json (docker save)", path.display())]

@@ -15,7 +15,7 @@ use sys::os::if_found;
 use super::{Error, PushedArchive};
 use crate::{
     cancellation::Cancellation,
-    content::{Store, TempPath},
+    content::{self, Store, TempPath},
     digest::Digest,
     documents::{Descriptor, MAX_DOCUMENT_BYTES, blob_name},
     layers::{Archive, Decompressed, Kind, Limits, is_compressed},
@@ -64,15 +64,12 @@ fn open(path: &Path) -> io::Result<File> {
 
 impl Files {
     pub(super) fn open(store: &Store, path: &Path, cancellation: &Cancellation) -> Result<Self, Error> {
-        let at = |doing| move |source| Error::Io { doing, path: path.to_owned(), source };
+        let at = |doing| content::Error::io(doing, path);
+        let files = |kind| Self { path: path.to_owned(), kind, cancellation: cancellation.clone() };
         let mut file = open(path).map_err(at("open"))?;
         let found = file.metadata().map_err(at("stat"))?;
         if found.is_dir() {
-            return Ok(Self {
-                path: path.to_owned(),
-                kind: Kinds::Directory,
-                cancellation: cancellation.clone(),
-            });
+            return Ok(files(Kinds::Directory));
         }
         if !found.is_file() {
             return Err(Error::NotAFile { path: path.to_owned() });
@@ -90,11 +87,7 @@ impl Files {
             let other = OTHER_COMPRESSIONS.iter().find(|(start, _)| magic.starts_with(start));
             other.map_or(error, |&(_, program)| Error::Compression { path: path.to_owned(), program })
         })?;
-        Ok(Self {
-            path: path.to_owned(),
-            kind: Kinds::Archive { file, members, _temp: temp },
-            cancellation: cancellation.clone(),
-        })
+        Ok(files(Kinds::Archive { file, members, _temp: temp }))
     }
 
     pub(super) fn pushed(archive: PushedArchive, cancellation: &Cancellation) -> Self {
@@ -115,7 +108,7 @@ impl Files {
     /// Opens a file and returns it with its size, or `None` if it is missing. For a directory layout, `name`
     /// is not validated and must not be untrusted input.
     pub(super) fn find(&self, name: &str) -> Result<Option<(File, u64)>, Error> {
-        let at = |doing| move |source| Error::Io { doing, path: self.path.join(name), source };
+        let at = |doing| content::Error::io(doing, self.path.join(name));
         self.cancellation.check().map_err(io::Error::other).map_err(at("open"))?;
         match &self.kind {
             Kinds::Directory => {
@@ -167,8 +160,7 @@ impl Files {
             return Err(Error::LargeDocument { path, file: name, size, limit: MAX_DOCUMENT_BYTES });
         }
         let mut bytes = Vec::new();
-        let read = file.take(size).read_to_end(&mut bytes);
-        read.map_err(|source| Error::Io { doing: "read", path: path.join(&name), source })?;
+        file.take(size).read_to_end(&mut bytes).map_err(content::Error::io("read", path.join(&name)))?;
         if (bytes.len() as u64) < size {
             return Err(Error::Truncated { path, file: name });
         }
@@ -205,23 +197,23 @@ impl Files {
 }
 
 fn decompress(path: &Path, file: File, to: &Path, cancellation: &Cancellation) -> Result<File, Error> {
-    let at = |doing, path: &Path| {
-        let path = path.to_owned();
-        move |source| Error::Io { doing, path, source }
-    };
     let limits = Limits { bytes: MAX_ARCHIVE_BYTES, cancellation: cancellation.clone(), ..Limits::default() };
     let mut silent = |_| {};
-    let mut reader = Decompressed::new(file, &limits, &mut silent).map_err(at("decompress", path))?;
-    let mut plain =
-        File::options().read(true).write(true).create_new(true).open(to).map_err(at("make", to))?;
-    io::copy(&mut reader, &mut plain).map_err(at("decompress", path))?;
-    plain.rewind().map_err(at("read", to))?;
+    let mut reader =
+        Decompressed::new(file, &limits, &mut silent).map_err(content::Error::io("decompress", path))?;
+    let mut plain = File::options()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .open(to)
+        .map_err(content::Error::io("make", to))?;
+    io::copy(&mut reader, &mut plain).map_err(content::Error::io("decompress", path))?;
+    plain.rewind().map_err(content::Error::io("read", to))?;
     Ok(plain)
 }
 
 fn members(path: &Path, file: &File) -> Result<BTreeMap<String, Member>, Error> {
-    let at = |source| Error::Io { doing: "read", path: path.to_owned(), source };
-    let len = file.metadata().map_err(at)?.len();
+    let len = file.metadata().map_err(content::Error::io("read", path))?.len();
     let limits = Limits { entries: MAX_MEMBERS, xattrs: 4096, ..Limits::default() };
     let mut archive = Archive::seeking(BufReader::new(file).take(len), &limits, skip);
     let mut members = BTreeMap::new();
