@@ -3,7 +3,6 @@
 //! both ([`super::PreemptibleLimit`]).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::CString;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -284,13 +283,9 @@ impl Tree {
 
 /// Whether the service manager has delegated a cgroup: systemd marks it by an extended attribute.
 fn is_delegated(dir: &Path) -> bool {
-    let Ok(path) = CString::new(dir.as_os_str().as_encoded_bytes()) else { return false };
-    [c"user.delegate", c"trusted.delegate"].into_iter().any(|name| {
+    ["user.delegate", "trusted.delegate"].into_iter().any(|name| {
         let mut value = [0_u8; 2];
-        // SAFETY: the strings are NUL-terminated, and the buffer has the given length.
-        let length =
-            unsafe { libc::getxattr(path.as_ptr(), name.as_ptr(), value.as_mut_ptr().cast(), value.len()) };
-        length == 1 && value[0] == b'1'
+        rustix::fs::getxattr(dir, name, &mut value) == Ok(1) && value[0] == b'1'
     })
 }
 

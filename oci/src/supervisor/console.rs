@@ -96,10 +96,7 @@ fn open_terminal(command: &mut Command) -> io::Result<OpenConsole> {
 fn take_terminal() -> io::Result<()> {
     nix::unistd::setsid()?;
     // SAFETY: this request takes no pointer.
-    match unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) } {
-        -1 => Err(io::Error::last_os_error()),
-        _ => Ok(()),
-    }
+    sys::os::done(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) })
 }
 
 /// Copies the terminal's output until its slave is closed. `io::copy` may use `splice`, which locks the log's pipe

@@ -168,7 +168,8 @@ impl<'a> ContainerEntry<'a> {
         let user = Uid::from_raw(self.user.uid);
         nix::unistd::fchown(slave.as_raw_fd(), Some(user), None).map_err(|e| open(e.into()))?;
         message::send(control, &HelperMessage::Terminal, &[master.as_raw_fd()]).map_err(open)?;
-        terminal::control(&slave).map_err(open)?;
+        // Make it the controlling terminal of the new session.
+        rustix::process::ioctl_tiocsctty(&slave).map_err(|e| open(e.into()))?;
         set_stdio([&slave, &slave, &slave]).map_err(|e| open(e.into()))
     }
 

@@ -10,19 +10,17 @@ use std::{
 };
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use sys::os::{done, owned};
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, unlockpt};
 
 use crate::attach::exec::{WindowSize, resize};
 
 /// Opens a new terminal and returns its master and slave. Must be called inside the container.
 pub(super) fn open(size: WindowSize) -> io::Result<(OwnedFd, OwnedFd)> {
     let master = master()?;
-    unlock(&master)?;
+    unlockpt(&master)?;
     resize(&master, size)?;
-    let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
     // Open the slave through the master, because the container could have replaced its path.
-    // SAFETY: the request takes flags and returns a new descriptor.
-    let slave = unsafe { owned(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER as _, flags)) }?;
+    let slave = ioctl_tiocgptpeer(&master, OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
     Ok((master, slave))
 }
 
@@ -45,16 +43,4 @@ fn master() -> io::Result<OwnedFd> {
         }
     }
     Err(refused)
-}
-
-fn unlock(master: &OwnedFd) -> io::Result<()> {
-    let unlocked: libc::c_int = 0;
-    // SAFETY: the request reads one int.
-    done(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const unlocked) })
-}
-
-/// Makes `slave` the controlling terminal of the calling process, which must be a session leader without one.
-pub(super) fn control(slave: &OwnedFd) -> io::Result<()> {
-    // SAFETY: the request takes a number.
-    done(unsafe { libc::ioctl(slave.as_raw_fd(), libc::TIOCSCTTY, 0) })
 }

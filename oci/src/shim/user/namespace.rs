@@ -4,7 +4,6 @@
 //! owner too. libcontainer would make that the host's root, so one container could use them up for the whole node.
 
 use std::{
-    ffi::c_ulong,
     io,
     os::{
         fd::{IntoRawFd as _, OwnedFd},
@@ -17,12 +16,9 @@ use nix::{
     unistd::{Uid, geteuid, seteuid},
 };
 use oci_spec::runtime::{LinuxNamespaceType, Spec};
-use sys::os::done;
+use rustix::thread::{CapabilitiesSecureBits, capabilities_secure_bits, set_capabilities_secure_bits};
 
 use crate::{bundle::IdMap, storage::rootfs::user_namespace};
-
-/// `SECBIT_NO_SETUID_FIXUP`. Some distributions let only a process with capabilities create a user namespace.
-const KEEP_CAPABILITIES: c_ulong = 1 << 2;
 
 /// Creates the user namespace that the spec asks for, and makes the spec join it. Only the builder may call this.
 /// It must have raised its resource limits, because they bound those of the namespace.
@@ -41,16 +37,14 @@ pub(in crate::shim) fn provide(spec: &mut Spec, map: &IdMap) -> io::Result<()> {
 fn create(map: &IdMap) -> io::Result<OwnedFd> {
     let shim = parent_id();
     let own_user = geteuid();
-    // SAFETY: the request has no argument.
-    let bits = unsafe { libc::prctl(libc::PR_GET_SECUREBITS) };
-    done(bits)?;
-    let bits = c_ulong::from(bits.unsigned_abs());
+    let bits = capabilities_secure_bits()?;
 
-    set_secure_bits(bits | KEEP_CAPABILITIES)?;
+    // Keep the capabilities, because some distributions let only a process with them create a user namespace.
+    set_capabilities_secure_bits(bits | CapabilitiesSecureBits::NO_SETUID_FIXUP)?;
     seteuid(Uid::from_raw(map.host))?;
     let created = user_namespace::make(map);
     seteuid(own_user)?;
-    set_secure_bits(bits)?;
+    set_capabilities_secure_bits(bits)?;
 
     // A change of the user clears this signal.
     set_pdeathsig(Signal::SIGKILL)?;
@@ -58,9 +52,4 @@ fn create(map: &IdMap) -> io::Result<OwnedFd> {
         return Err(io::Error::other("the shim has ended"));
     }
     created
-}
-
-fn set_secure_bits(bits: c_ulong) -> io::Result<()> {
-    // SAFETY: the request takes one number.
-    done(unsafe { libc::prctl(libc::PR_SET_SECUREBITS, bits) })
 }

@@ -1,19 +1,16 @@
 //! Wrappers for mount system calls that libc lacks: fsopen(2), open_tree(2), mount_setattr(2) and related ones.
 
 use std::{
-    ffi::{CStr, CString},
+    ffi::CStr,
     fs::File,
     io::{self, Read},
-    os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
-        unix::ffi::OsStrExt,
-    },
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
     path::Path,
 };
 
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat, openat2};
 use rustix::mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags};
-use sys::os::{done, owned};
+use sys::os::done;
 
 /// The directory argument for calls that are given an absolute path.
 pub(super) use rustix::fs::CWD;
@@ -59,10 +56,7 @@ impl FsContext {
 
 /// Open a directory with O_PATH.
 pub(super) fn open_path(dir: BorrowedFd<'_>, path: &Path) -> io::Result<OwnedFd> {
-    let path = c_path(path)?;
-    let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_CLOEXEC;
-    // SAFETY: `path` is NUL-terminated, and the returned descriptor has no other owner.
-    unsafe { owned(libc::openat(dir.as_raw_fd(), path.as_ptr(), flags)) }
+    Ok(openat(dir, path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)
 }
 
 /// Clone the mount of `path`, detached and with `path` as its root.
@@ -73,10 +67,7 @@ pub(super) fn clone_mount(path: &Path) -> io::Result<OwnedFd> {
 /// Like `clone_mount`, but includes all mounts below `path`. Fails with `ELOOP` if the path contains a
 /// symbolic link.
 pub(super) fn clone_mounts(path: &Path) -> io::Result<OwnedFd> {
-    let how =
-        OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
-    // SAFETY: the descriptor is new and has no other owner.
-    let found = unsafe { owned(openat2(libc::AT_FDCWD, path, how)?) }?;
+    let found = openat2(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_SYMLINKS)?;
     open_tree(found.as_fd(), Path::new(""), OpenTreeFlags::AT_RECURSIVE | OpenTreeFlags::AT_EMPTY_PATH)
 }
 
@@ -118,8 +109,4 @@ pub(super) fn attach(mount: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
 pub(super) fn attach_at(mount: BorrowedFd<'_>, dir: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     Ok(mount::move_mount(mount, c"", dir, target, flags)?)
-}
-
-fn c_path(path: &Path) -> io::Result<CString> {
-    Ok(CString::new(path.as_os_str().as_bytes())?)
 }

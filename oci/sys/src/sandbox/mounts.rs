@@ -15,10 +15,12 @@ use std::{
         unix::fs::symlink,
     },
     path::{Path, PathBuf},
-    ptr,
 };
 
-use libc::c_uint;
+use nix::{
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sched::{CloneFlags, unshare},
+};
 use rustix::{
     fs::CWD,
     mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree},
@@ -32,19 +34,6 @@ use crate::os::{done, if_found};
 const OWN_DESCRIPTORS: &str = "/proc/self/fd";
 /// The kernel follows no more links in one path.
 const MAX_LINK_DEPTH: u32 = 40;
-
-const MOUNT_ATTR_RDONLY: u64 = 1;
-const AT_EMPTY_PATH: c_uint = 0x1000;
-const AT_RECURSIVE: c_uint = 0x8000;
-
-/// The kernel's `struct mount_attr`.
-#[repr(C)]
-struct MountAttributes {
-    set: u64,
-    clear: u64,
-    propagation: u64,
-    user_namespace: u64,
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Mode {
@@ -176,10 +165,10 @@ fn copy_mount(path: &Path, mode: Mode) -> io::Result<OwnedFd> {
 
 /// Makes a tree of mounts private, so that no change reaches the node. `Writable` leaves read-only mounts as they are.
 fn set_mode(dir: RawFd, path: &CStr, mode: Mode) -> io::Result<()> {
-    let set = if mode == Mode::ReadOnly { MOUNT_ATTR_RDONLY } else { 0 };
-    let attributes = MountAttributes { set, clear: 0, propagation: libc::MS_PRIVATE, user_namespace: 0 };
-    let flags = AT_EMPTY_PATH | AT_RECURSIVE;
-    let size = size_of::<MountAttributes>();
+    let attr_set = if mode == Mode::ReadOnly { libc::MOUNT_ATTR_RDONLY } else { 0 };
+    let attributes = libc::mount_attr { attr_set, attr_clr: 0, propagation: libc::MS_PRIVATE, userns_fd: 0 };
+    let flags = libc::AT_EMPTY_PATH | libc::AT_RECURSIVE;
+    let size = size_of_val(&attributes);
     // SAFETY: the path is a C string, and the attributes have the given size.
     let result = unsafe {
         libc::syscall(libc::SYS_mount_setattr, dir, path.as_ptr(), flags, &raw const attributes, size)
@@ -193,16 +182,13 @@ fn attach(copy: &OwnedFd, path: &Path) -> io::Result<()> {
 
 /// Enters a new mount namespace whose only mount is an empty tmpfs.
 fn enter_empty_root() -> io::Result<()> {
-    // SAFETY: the call takes no pointers.
-    done(unsafe { libc::unshare(libc::CLONE_NEWNS) })?;
+    unshare(CloneFlags::CLONE_NEWNS)?;
     set_mode(libc::AT_FDCWD, c"/", Mode::Writable)?;
     // Any directory would do as the temporary mount point, and every node has `/proc`.
-    // SAFETY: the arguments are C strings, and tmpfs needs no options.
-    done(unsafe { libc::mount(c"tmpfs".as_ptr(), c"/proc".as_ptr(), c"tmpfs".as_ptr(), 0, ptr::null()) })?;
+    mount(Some("tmpfs"), "/proc", Some("tmpfs"), MsFlags::empty(), None::<&str>)?;
     env::set_current_dir("/proc")?;
     pivot_root(c".", c".")?;
     // The old root now lies on top of the new root.
-    // SAFETY: the path is a C string.
-    done(unsafe { libc::umount2(c".".as_ptr(), libc::MNT_DETACH) })?;
+    umount2(".", MntFlags::MNT_DETACH)?;
     env::set_current_dir("/")
 }
