@@ -17,12 +17,11 @@ use std::{
 };
 
 use nix::{
-    errno::Errno,
     poll::{PollFd, PollFlags, PollTimeout, poll},
     sched::{CloneFlags, setns},
     sys::{
         signal::{Signal, killpg},
-        wait::{WaitPidFlag, WaitStatus, waitpid},
+        wait::{WaitStatus, waitpid},
     },
     unistd::{ForkResult, Gid, Pid, Uid, fork, setgroups, setresgid, setresuid},
 };
@@ -86,6 +85,8 @@ pub(super) fn main() -> ExitCode {
 /// A running command.
 struct Command {
     child: Pid,
+    /// Becomes readable when the child has ended.
+    pidfd: OwnedFd,
     /// The cgroup of the command's processes; `None` if the container has exited.
     cgroup: Option<ExecCgroup>,
     ending: Ending,
@@ -153,51 +154,27 @@ impl Command {
         };
         // `enter` owns the child's descriptors.
         drop((errors_write, enter));
-        let command = Command { child, cgroup, ending };
         // The pipe is closed by execve, or before a copy begins.
-        let Some(failure) = report::read(errors) else { return Ok(command) };
-        // This only reaps the child, which has already reported its failure.
-        let _ = waitpid(child, None);
-        Err(failure)
+        if let Some(failure) = report::read(errors) {
+            // This only reaps the child, which has already reported its failure.
+            let _ = waitpid(child, None);
+            return Err(failure);
+        }
+        let pidfd = pidfd::open(child.as_raw()).step("watch the command")?;
+        Ok(Command { child, pidfd, cgroup, ending })
     }
 
     /// Wait until the command has ended, or the agent has closed the socket.
     fn supervise(self, control: &OwnedFd) -> HelperMessage {
-        let process = pidfd::open(self.child.as_raw()).ok();
-        let mut wanted = true;
-        let status = loop {
-            match waitpid(self.child, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::StillAlive) | Err(Errno::EINTR) => {}
-                ended => break ended,
+        while !self.ends_within(PollTimeout::ZERO) {
+            let mut fds = [control, &self.pidfd].map(|fd| PollFd::new(fd.as_fd(), PollFlags::POLLIN));
+            let heard = poll(&mut fds, PollTimeout::NONE).is_ok() && fds[0].any() == Some(true);
+            if heard && !self.handle_message(control) {
+                self.end();
+                break;
             }
-            let mut fds = Vec::new();
-            if wanted {
-                fds.push(PollFd::new(control.as_fd(), PollFlags::POLLIN));
-            }
-            fds.extend(process.as_ref().map(|fd| PollFd::new(fd.as_fd(), PollFlags::POLLIN)));
-            let patience = match (wanted, &process) {
-                (true, Some(_)) => PollTimeout::NONE,
-                (false, Some(_)) => PollTimeout::try_from(TERM_TIMEOUT).unwrap_or(PollTimeout::ZERO),
-                // Without a pidfd, because the process has exited or the kernel is older than 5.3, fall back
-                // to polling.
-                (_, None) => PollTimeout::from(20u16),
-            };
-            let ready = poll(&mut fds, patience).unwrap_or(0);
-            if !wanted && ready == 0 {
-                // The command may have exited in the meantime.
-                let _ = nix::sys::signal::kill(self.child, Signal::SIGKILL);
-                self.cgroup.iter().for_each(ExecCgroup::kill);
-                break waitpid(self.child, None);
-            }
-            let heard = wanted && fds.first().and_then(|fd| fd.any()).unwrap_or(false);
-            drop(fds);
-            if heard {
-                wanted = self.handle_message(control);
-                if !wanted {
-                    self.end();
-                }
-            }
-        };
+        }
+        let status = waitpid(self.child, None);
         // Kill anything that the command left running.
         drop(self.cgroup);
         let (code, signal) = match status {
@@ -206,6 +183,10 @@ impl Command {
             _ => (None, Some(libc::SIGKILL)),
         };
         HelperMessage::Ended(ExitStatus { code, signal })
+    }
+
+    fn ends_within(&self, timeout: PollTimeout) -> bool {
+        poll(&mut [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)], timeout) == Ok(1)
     }
 
     fn end(&self) {
@@ -220,6 +201,11 @@ impl Command {
             Ending::ChildrenFirst => {
                 self.cgroup.iter().for_each(|cgroup| cgroup.kill_children_first(TERM_TIMEOUT))
             }
+        }
+        if !self.ends_within(PollTimeout::try_from(TERM_TIMEOUT).unwrap_or(PollTimeout::ZERO)) {
+            // The command may have exited in the meantime.
+            let _ = nix::sys::signal::kill(self.child, Signal::SIGKILL);
+            self.cgroup.iter().for_each(ExecCgroup::kill);
         }
     }
 
