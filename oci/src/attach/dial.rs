@@ -3,11 +3,11 @@
 use std::fs::{self, File};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
-use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
 use nix::sched::{CloneFlags, setns};
+use sys::os::is_same_file;
 
 use crate::bundle::Process;
 
@@ -25,8 +25,7 @@ pub fn dial(init: &Process, port: u16) -> io::Result<TcpStream> {
         return Err(io::ErrorKind::NotFound.into());
     }
     let ours = fs::metadata("/proc/thread-self/ns/net")?;
-    let theirs = there.metadata()?;
-    if (ours.dev(), ours.ino()) == (theirs.dev(), theirs.ino()) {
+    if is_same_file(&ours, &there.metadata()?) {
         return connect(loopbacks(), port);
     }
     // Only this thread enters the network namespace; the socket stays in it.

@@ -121,10 +121,7 @@ fn lock(bundle: &Bundle) -> Result<File, Failure> {
     let mut options = File::options();
     let open = options.create(true).truncate(false).read(true).write(true).mode(0o600).open(bundle.lock());
     let file = open.step(format_args!("open the bundle {shown}"))?;
-    // SAFETY: all zeroes is a valid flock: the whole file.
-    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-    lock.l_type = libc::F_WRLCK as libc::c_short;
-    fcntl(file.as_raw_fd(), FcntlArg::F_SETLK(&lock))
+    sys::helper::lock(&file)
         .map_err(|e| failed(format!("lock the bundle {shown}"), e, "another shim is running it"))?;
     Ok(file)
 }

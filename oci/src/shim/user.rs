@@ -5,7 +5,7 @@ pub(super) mod supervised;
 
 use std::path::Path;
 
-use super::container_root::ContainerRoot;
+use super::{container_root::ContainerRoot, start::failed};
 use crate::bundle::{Failure, IdMap};
 
 /// The user of the container's program, with ids in the container.
@@ -49,36 +49,25 @@ pub(super) fn resolve(
             user.groups.push(gid);
         }
     }
-    match idmap {
-        Some(IdMap { size, .. }) if user.uid >= size || user.gid >= size => Err(Failure {
-            what: format!("run as {}:{}", user.uid, user.gid),
-            why: format!("the container's user namespace has only the ids 0 to {}", size - 1),
-            hint: "use a smaller id, or run the container without a user namespace".into(),
-            program: None,
-        }),
-        _ => Ok(user),
-    }
+    check_is_mapped(format!("run as {}:{}", user.uid, user.gid), user.uid.max(user.gid), idmap)?;
+    Ok(user)
 }
 
 fn look_up_extra_group(name: &str, group_file: &str, idmap: Option<IdMap>) -> Result<u32, Failure> {
     let what = format!("add the group {name}");
     let entry = group_file.lines().map(fields).find(|f| f.len() >= 3 && f[0] == name);
     let Some(gid) = entry.and_then(|f| id(f[2])).or(id(name)) else {
-        let why = "the image has no such group in /etc/group".into();
-        return Err(Failure { what, why, hint: "use the group's number".into(), program: None });
+        return Err(failed(what, "the image has no such group in /etc/group", "use the group's number"));
     };
-    match idmap {
-        Some(IdMap { size, .. }) if gid >= size => {
-            let why = format!("the container's user namespace has only the ids 0 to {}", size - 1);
-            Err(Failure {
-                what,
-                why,
-                hint: "use a smaller id, or run the container without a user namespace".into(),
-                program: None,
-            })
-        }
-        _ => Ok(gid),
-    }
+    check_is_mapped(what, gid, idmap)?;
+    Ok(gid)
+}
+
+/// Fails the step `what` if the container's user namespace lacks this id.
+fn check_is_mapped(what: String, id: u32, idmap: Option<IdMap>) -> Result<(), Failure> {
+    let Some(IdMap { size, .. }) = idmap.filter(|map| id >= map.size) else { return Ok(()) };
+    let why = format!("the container's user namespace has only the ids 0 to {}", size - 1);
+    Err(failed(what, why, "use a smaller id, or run the container without a user namespace"))
 }
 
 fn look_up(wanted: &str, passwd: &str, group: &str) -> Result<User, Failure> {

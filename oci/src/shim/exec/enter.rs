@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use libcontainer::capabilities;
@@ -14,6 +13,7 @@ use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
 use oci_spec::runtime::{Capability, Spec};
+use sys::os::is_same_file;
 
 use super::super::container_root::{ContainerRoot, set_owner};
 use super::super::program::{become_program, reset_signals};
@@ -242,8 +242,7 @@ fn other_namespace(pid: i32, name: &str) -> io::Result<Option<File>> {
         Err(error) => return Err(error),
     };
     let here = fs::metadata(format!("/proc/self/ns/{name}"))?;
-    let theirs = there.metadata()?;
-    Ok(((here.dev(), here.ino()) != (theirs.dev(), theirs.ino())).then_some(there))
+    Ok((!is_same_file(&here, &there.metadata()?)).then_some(there))
 }
 
 fn pid_is_there(pid: i32) -> bool {
