@@ -19,7 +19,7 @@ mod repair;
 
 use std::{
     fs::{self, File},
-    io::{self, ErrorKind},
+    io,
     os::{
         fd::AsRawFd as _,
         unix::{
@@ -43,7 +43,10 @@ use sys::os::{done, fd_path, if_found, unescaped};
 
 use crate::{
     delete_tree,
-    storage::quota::{Quotas, project::Project},
+    storage::quota::{
+        Quotas,
+        project::{Project, no_room},
+    },
 };
 
 pub use self::repair::{check_room_for_repair, failed_below};
@@ -206,7 +209,7 @@ impl SizedDir {
         if has_files {
             let filling = self.beside("filling");
             fs::create_dir(&filling)?;
-            self.mount_device(&device_of(&path)?, &filling)?;
+            mount_ext4(&device_of(&path)?.path, &filling, self.space)?;
             run(tied_program("cp").arg("-a").arg(self.path.join(".")).arg(&filling), 0)?;
             nix::unistd::syncfs(File::open(&filling)?.as_raw_fd())?;
             umount2(&filling, MntFlags::MNT_DETACH)?;
@@ -225,10 +228,7 @@ impl SizedDir {
 
     fn check_room(&self, bytes: u64) -> io::Result<()> {
         match disk::room(self.parent()) {
-            Some(room) if room < bytes => {
-                let why = format!("it needs {} MiB, but only {} MiB are available", bytes >> 20, room >> 20);
-                Err(io::Error::new(ErrorKind::StorageFull, why))
-            }
+            Some(room) if room < bytes => Err(no_room(bytes, room)),
             _ => Ok(()),
         }
     }
@@ -264,17 +264,13 @@ impl SizedDir {
         self.check_room_for_recovery()?;
         let image = self.image();
         fs::create_dir_all(&self.path)?;
-        match device_of(&image).and_then(|device| self.mount_device(&device, &self.path)) {
+        match device_of(&image).and_then(|device| mount_ext4(&device.path, &self.path, self.space)) {
             Err(error) if self.is_offline() => {
                 Err(io::Error::other(format!("cannot mount {}: {error}", image.display())))
             }
             // If another thread was faster, the kernel has refused to mount the same device here again.
             _ => Ok(()),
         }
-    }
-
-    fn mount_device(&self, device: &loop_device::LoopDevice, target: &Path) -> io::Result<()> {
-        mount_ext4(&device.path, target, self.space)
     }
 
     /// Whether the directory has to grow to have `bytes`. A pool that is a project has no size apart from its limit.
@@ -504,7 +500,7 @@ mod tests {
     fn a_size_that_cannot_fit_is_refused_before_an_image_is_formatted() {
         let dir = tempfile::tempdir().unwrap();
         let volume = SizedDir::at(dir.path().join("data"), Space::Reserved);
-        assert_eq!(volume.build_image(1 << 60, false).unwrap_err().kind(), ErrorKind::StorageFull);
+        assert_eq!(volume.build_image(1 << 60, false).unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert!(!volume.beside("unfinished").exists());
     }
 

@@ -14,10 +14,10 @@ use std::{
     io::{self, ErrorKind},
     ops::Range,
     path::Path,
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use oci_image::{disk, project_id::ProjectId};
+use parking_lot::Mutex;
 
 use super::{BLOCK, FIRST_PROJECT, Quotas, SET, quotactl, set_project};
 
@@ -33,6 +33,9 @@ const KEPT_FREE_BYTES: u64 = 2 << 20;
 const MIN_INODES: u64 = 64;
 /// `Q_GETNEXTQUOTA` reads the first project that has at least the given id.
 const GET_NEXT: u32 = 0x0080_0009;
+
+/// Serializes the allocation of ids and the changes of limits. No file data is read or written under this lock.
+static CHANGING: Mutex<()> = Mutex::new(());
 
 /// An amount of disk space.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -128,7 +131,7 @@ impl Project {
     /// Makes an empty directory a pool.
     pub fn create_pool(path: &Path, bytes: u64) -> io::Result<Project> {
         let dir = File::open(path)?;
-        let _changing = lock();
+        let _changing = CHANGING.lock();
         let id = unused_id(&records(&dir, POOL_IDS)?, POOL_IDS, IDS_PER_POOL)?;
         set_limit(&dir, id, Amount::of_bytes(bytes))?;
         set_project(&dir, id)?;
@@ -139,7 +142,7 @@ impl Project {
     pub fn create_sized(path: &Path, bytes: u64) -> io::Result<Project> {
         let dir = File::open(path)?;
         let ids = pool_of(ProjectId::of(&dir)?.id).map_or(STANDALONE_IDS, part_ids);
-        let _changing = lock();
+        let _changing = CHANGING.lock();
         let id = unused_id(&records(&dir, ids.clone())?, ids, 1)?;
         let project = Project { dir, id };
         set_limit(&project.dir, id, project.reserve(path, bytes)?)?;
@@ -154,7 +157,7 @@ impl Project {
 
     /// Changes the size of the sized directory at `path`. Its pool regains space at the next [`Project::limit_pool`].
     pub fn resize(&self, path: &Path, bytes: u64) -> io::Result<()> {
-        let _changing = lock();
+        let _changing = CHANGING.lock();
         let old = record(&self.dir, self.id)?.limit();
         let new = match bytes.saturating_sub(old.bytes) {
             0..BLOCK => Amount { bytes, ..old },
@@ -183,7 +186,7 @@ impl Project {
 
     /// Limits a pool and its parts together. The parts keep their sizes.
     pub fn limit_pool(&self, total: Amount) -> io::Result<()> {
-        let _changing = lock();
+        let _changing = CHANGING.lock();
         let parts = usage_of(self.id, &records(&self.dir, part_ids(self.id))?);
         set_limit(&self.dir, self.id, total.minus(parts.committed))
     }
@@ -203,7 +206,7 @@ impl Project {
 /// they are deleted. The directory can then be renamed.
 pub fn retire(path: &Path) -> io::Result<()> {
     let Some(project) = Project::beginning_at(path) else { return Ok(()) };
-    let _changing = lock();
+    let _changing = CHANGING.lock();
     project.yield_directory(path.parent().unwrap_or(path))?;
     match Quotas::detect(path) {
         Some(_) => set_limit(&project.dir, project.id, Amount::default()),
@@ -216,12 +219,6 @@ pub fn promised_outside_pools(path: &Path) -> u64 {
     // This fails on a file system without project quotas, which has no such directories.
     let all = File::open(path).and_then(|dir| records(&dir, STANDALONE_IDS)).unwrap_or_default();
     all.iter().map(Record::free).fold(Amount::default(), Amount::plus).bytes
-}
-
-/// Serializes the allocation of ids and the changes of limits. No file data is read or written under this lock.
-fn lock() -> MutexGuard<'static, ()> {
-    static CHANGING: Mutex<()> = Mutex::new(());
-    CHANGING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn pool_of(id: u32) -> Option<u32> {
@@ -272,7 +269,7 @@ fn part_of(free: Amount, bytes: u64) -> io::Result<Amount> {
     Ok(Amount { bytes, inodes })
 }
 
-fn no_room(bytes: u64, room: u64) -> io::Error {
+pub(crate) fn no_room(bytes: u64, room: u64) -> io::Error {
     let why = format!("it needs {} MiB, but only {} MiB are available", bytes >> 20, room >> 20);
     io::Error::new(ErrorKind::StorageFull, why)
 }

@@ -17,18 +17,20 @@ use crate::bundle::{IdMap, NfsMount};
 pub(crate) struct DetachedMount(OwnedFd);
 
 impl DetachedMount {
+    /// Makes a clone `nosuid` and `nodev`, and adds `more` attributes.
+    fn restricted(part: OwnedFd, more: u64) -> io::Result<DetachedMount> {
+        syscalls::restrict(part.as_fd(), MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | more)?;
+        Ok(DetachedMount(part))
+    }
+
     /// Clone `path` with all mounts below it, read-only. Follows no symbolic links.
     pub(crate) fn read_only(path: &Path) -> io::Result<DetachedMount> {
-        let part = syscalls::clone_mounts(path)?;
-        syscalls::restrict(part.as_fd(), MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV)?;
-        Ok(DetachedMount(part))
+        DetachedMount::restricted(syscalls::clone_mounts(path)?, MOUNT_ATTR_RDONLY)
     }
 
     /// Clones a program's file, read-only. Follows links, so `/proc/self/exe` works even if the file was deleted.
     pub(crate) fn program(path: &Path) -> io::Result<DetachedMount> {
-        let part = syscalls::clone_mount(path)?;
-        syscalls::restrict(part.as_fd(), MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV)?;
-        Ok(DetachedMount(part))
+        DetachedMount::restricted(syscalls::clone_mount(path)?, MOUNT_ATTR_RDONLY)
     }
 
     /// Allows executing programs from this mount.
@@ -43,8 +45,7 @@ impl DetachedMount {
         if let Some(idmap) = idmap {
             tolerate(libc::EINVAL, syscalls::set_idmap(part.as_fd(), user_namespace::make(idmap)?.as_fd()))?;
         }
-        syscalls::restrict(part.as_fd(), MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV)?;
-        Ok(DetachedMount(part))
+        DetachedMount::restricted(part, 0)
     }
 
     /// Mounts the NFS share `SERVER:/PATH`. Blocks while the server does not respond.
@@ -54,9 +55,7 @@ impl DetachedMount {
 
     /// Clone a file that the agent has written, so that it can only be read.
     pub(crate) fn data_file(path: &Path) -> io::Result<DetachedMount> {
-        let part = syscalls::clone_mount(path)?;
-        let attributes = MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC;
-        syscalls::restrict(part.as_fd(), attributes).map(|()| DetachedMount(part))
+        DetachedMount::restricted(syscalls::clone_mount(path)?, MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOEXEC)
     }
 
     /// Forbid changes through this mount.
@@ -71,9 +70,7 @@ impl DetachedMount {
             syscalls::set_idmap(part.as_fd(), namespace_for(idmap)?.as_fd())
                 .map_err(|source| Error::IdmapUnsupported { path: path.to_owned(), source })?;
         }
-        syscalls::restrict(part.as_fd(), MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV)
-            .map_err(Error::io("restrict the mount of", path))?;
-        Ok(DetachedMount(part))
+        DetachedMount::restricted(part, 0).map_err(Error::io("restrict the mount of", path))
     }
 
     /// Open the mount's root. The mount can then neither be attached nor changed any more.

@@ -99,7 +99,7 @@ pub fn mount(
     overlay.mount_through(&clones, Some(work))
 }
 
-/// Like [`mount`], but mounts the files of an exited container read-only.
+/// Like [`mount`], but mounts the files of an exited container read-only. `target` must exist.
 pub(crate) fn mount_exited(
     lowers: &[PathBuf],
     upper: &Path,
@@ -107,7 +107,6 @@ pub(crate) fn mount_exited(
     idmap: Option<&IdMap>,
 ) -> Result<(), Error> {
     let clones = idmap.map(|map| idmapped_clones(lowers, map)).transpose()?.unwrap_or_default();
-    fs::create_dir_all(target).map_err(Error::io("make the directory", target))?;
     // The writable layer already has the host's ids.
     let mut layers = vec![syscalls::open_path(syscalls::CWD, upper).map_err(Error::io("open", upper))?];
     layers.extend(open_layers(lowers, &clones)?);
