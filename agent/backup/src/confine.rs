@@ -1,6 +1,6 @@
 //! The sandboxes of the processes that copy volumes. They keep the capabilities for handling files of any owner.
 //!
-//! Both sides of a move also keep `SysAdmin`, without which the attributes `trusted.*` would be lost silently. The
+//! Both sides of a move also keep `CAP_SYS_ADMIN`, without which the attributes `trusted.*` would be lost silently. The
 //! filter refuses the calls that this capability is known for, such as `mount`, `setns`, `bpf` and `ioctl`.
 
 use std::{
@@ -10,7 +10,7 @@ use std::{
 
 use sys::sandbox::{
     Calls,
-    Capability::{Chown, DacOverride, Fowner, Fsetid, Setfcap, SysAdmin},
+    Capability::{CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_FOWNER, CAP_FSETID, CAP_SETFCAP, CAP_SYS_ADMIN},
     Paths, Sandbox,
 };
 
@@ -119,7 +119,7 @@ pub(crate) fn backup(request: &Request, cgroups: &[PathBuf]) -> Result<()> {
     let readable: Vec<&Path> = access.readable.iter().map(PathBuf::as_path).collect();
     let writable: Vec<&Path> = access.writable.iter().map(PathBuf::as_path).collect();
     let paths = Paths { readable: &readable, writable: &writable };
-    let capabilities = &[Chown, DacOverride, Fowner, Fsetid];
+    let capabilities = &[CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_FOWNER, CAP_FSETID];
     let calls = &[
         Calls::Threads,
         Calls::ReadFiles,
@@ -137,13 +137,13 @@ pub(crate) fn sender(source: &Path) -> Result<()> {
     // The sender changes nothing, but `WriteFiles` has `openat2` and the calls that flush files.
     let calls = &[Calls::Threads, Calls::ReadFiles, Calls::WriteFiles];
     let paths = Paths { readable: &[source], writable: &[] };
-    Sandbox { capabilities: &[DacOverride, SysAdmin], calls, paths: Some(paths) }
+    Sandbox { capabilities: &[CAP_DAC_OVERRIDE, CAP_SYS_ADMIN], calls, paths: Some(paths) }
         .enter()
         .map_err(Error::local)
 }
 
 pub(crate) fn receiver(dir: &Path) -> Result<()> {
-    let capabilities = &[Chown, DacOverride, Fowner, Fsetid, Setfcap, SysAdmin];
+    let capabilities = &[CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_FOWNER, CAP_FSETID, CAP_SETFCAP, CAP_SYS_ADMIN];
     let calls = &[Calls::Threads, Calls::ReadFiles, Calls::WriteFiles, Calls::RestoreFiles];
     let paths = Paths { readable: &[], writable: &[dir] };
     isolate(&paths)?;

@@ -8,7 +8,7 @@ use sys::sandbox::{Calls, Capability, Paths, Sandbox};
 pub(crate) fn parent() -> io::Result<()> {
     // The workers carry the writes of mirrored volumes (PROTOCOL mirror-process).
     sys::sandbox::become_io_flusher();
-    let capabilities = &[Capability::DacOverride, Capability::NetAdmin, Capability::SysNice];
+    let capabilities = &[Capability::CAP_DAC_OVERRIDE, Capability::CAP_NET_ADMIN, Capability::CAP_SYS_NICE];
     let calls = &[
         Calls::Supervise,
         Calls::ReadFiles,
@@ -20,10 +20,10 @@ pub(crate) fn parent() -> io::Result<()> {
     Sandbox { capabilities, calls, paths: None }.enter()
 }
 
-/// The worker reads its peers from `dir` and the device's counters from `/proc`. It needs `SysNice` to return to
+/// The worker reads its peers from `dir` and the device's counters from `/proc`. It needs `CAP_SYS_NICE` to return to
 /// real-time priority after a burst.
 pub(crate) fn worker(dir: &Path) -> io::Result<()> {
     let paths = Paths { readable: &[dir, Path::new("/proc")], writable: &[] };
     let calls = &[Calls::ReadFiles, Calls::UseSockets, Calls::Tunnel];
-    Sandbox { capabilities: &[Capability::SysNice], calls, paths: Some(paths) }.enter()
+    Sandbox { capabilities: &[Capability::CAP_SYS_NICE], calls, paths: Some(paths) }.enter()
 }

@@ -322,15 +322,15 @@ fn nodes_on_one_link_find_that_they_are_open() {
 #[testing::needs(root, tools)]
 #[test]
 fn the_parent_and_the_worker_are_confined() {
-    use sys::sandbox::Capability::{DacOverride, NetAdmin, SysNice};
+    use sys::sandbox::Capability::{CAP_DAC_OVERRIDE, CAP_NET_ADMIN, CAP_SYS_NICE};
 
     let [one, two] = pair("0.0.0.0:7411", "192.0.2.N:7411", 1500);
     // A worker reads its first packet only after it has entered its sandbox.
     Connection::open(&one, &two).transfer();
     let parent = sys::sandbox::Status::of(two.mesh.pid().unwrap()).unwrap();
-    assert!(parent.is_confined_to(&[DacOverride, NetAdmin, SysNice]), "{parent:x?}");
+    assert!(parent.is_confined_to(&[CAP_DAC_OVERRIDE, CAP_NET_ADMIN, CAP_SYS_NICE]), "{parent:x?}");
     let worker = sys::sandbox::Status::of(two.worker().unwrap()).unwrap();
-    assert!(worker.is_confined_to(&[SysNice]), "{worker:x?}");
+    assert!(worker.is_confined_to(&[CAP_SYS_NICE]), "{worker:x?}");
 }
 
 #[testing::needs(root, tools)]

@@ -20,7 +20,9 @@ mod tests;
 
 use std::{fmt::Display, io};
 
-pub use self::{calls::Calls, capabilities::Capability, files::Paths, status::Status};
+pub use caps::Capability;
+
+pub use self::{calls::Calls, files::Paths, status::Status};
 
 /// What a process may still do. By default, it can only compute and use the descriptors that it has.
 #[derive(Debug, Clone, Copy, Default)]

@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::json;
 use sys::sandbox::{
-    Capability::{self, Chown, DacOverride, Fowner, Fsetid, Setfcap, SysAdmin},
+    Capability::{self, CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_FOWNER, CAP_FSETID, CAP_SETFCAP, CAP_SYS_ADMIN},
     Status,
 };
 
@@ -55,8 +55,8 @@ fn the_processes_that_copy_volumes_are_confined() {
     let store = backup::Store { url, ..backup::Store::default() };
     let request = backup::Request { store, repository: "cell".into(), work: backup::Work::List };
     let line = serde_json::to_string(&request).unwrap() + "\n";
-    assert_confined(backup::child::SUBCOMMAND, &line, &[Chown, DacOverride, Fowner, Fsetid]);
-    assert_confined(backup::transfer::SEND_SUBCOMMAND, "", &[DacOverride, SysAdmin]);
-    let of_receiver = [Chown, DacOverride, Fowner, Fsetid, Setfcap, SysAdmin];
+    assert_confined(backup::child::SUBCOMMAND, &line, &[CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_FOWNER, CAP_FSETID]);
+    assert_confined(backup::transfer::SEND_SUBCOMMAND, "", &[CAP_DAC_OVERRIDE, CAP_SYS_ADMIN]);
+    let of_receiver = [CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_FOWNER, CAP_FSETID, CAP_SETFCAP, CAP_SYS_ADMIN];
     assert_confined(backup::transfer::RECEIVE_SUBCOMMAND, "", &of_receiver);
 }

@@ -58,7 +58,8 @@ fn enter(
     prctl::set_pdeathsig(Signal::SIGKILL)?;
     nix::unistd::setsid()?;
     set_stdio([&pipes[0], &pipes[1], &pipes[2]])?;
-    Sandbox { capabilities: &[Capability::DacOverride], calls: &[Calls::ReadFiles], paths: None }.enter()?;
+    Sandbox { capabilities: &[Capability::CAP_DAC_OVERRIDE], calls: &[Calls::ReadFiles], paths: None }
+        .enter()?;
     report.done();
     // Linux releases the descriptor even if `close` reports an error.
     let _ = nix::unistd::close(control.as_raw_fd());

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, fs};
 
-use super::capabilities::{self, Capability};
+use super::{Capability, capabilities};
 
 /// The fields `CapEff`, `CapPrm`, `NoNewPrivs` and `Seccomp` of `/proc/PID/status`.
 #[derive(Debug, Clone, Copy)]

@@ -89,13 +89,13 @@ fn a_path_may_be_a_link_to_a_single_file_or_be_missing() {
 fn a_supervised_process_can_narrow_its_sandbox() {
     in_own_process(|dir| {
         let calls = &[Calls::Supervise, Calls::WriteFiles, Calls::ReadFiles];
-        let capabilities = &[Capability::Chown, Capability::SysNice];
+        let capabilities = &[Capability::CAP_CHOWN, Capability::CAP_SYS_NICE];
         Sandbox { capabilities, calls, paths: None }.enter().unwrap();
         let calls = &[Calls::WriteFiles, Calls::ReadFiles];
         let paths = Paths { readable: &[Path::new("/proc")], writable: &[dir] };
-        Sandbox { capabilities: &[Capability::SysNice], calls, paths: Some(paths) }.enter().unwrap();
+        Sandbox { capabilities: &[Capability::CAP_SYS_NICE], calls, paths: Some(paths) }.enter().unwrap();
 
-        assert!(Status::of("thread-self").unwrap().is_confined_to(&[Capability::SysNice]));
+        assert!(Status::of("thread-self").unwrap().is_confined_to(&[Capability::CAP_SYS_NICE]));
         // The condition that `ReadFiles` puts on opening files must not restrict `WriteFiles`.
         fs::write(dir.join("file"), "text").unwrap();
         fs::create_dir(dir.join("below")).unwrap();
@@ -108,7 +108,7 @@ fn a_listed_capability_is_kept() {
     in_own_process(|_| {
         let mut expected = caps::read(None, caps::CapSet::Permitted).unwrap();
         expected.retain(|held| *held == caps::Capability::CAP_CHOWN);
-        Sandbox { capabilities: &[Capability::Chown], calls: &[Calls::Supervise], paths: None }
+        Sandbox { capabilities: &[Capability::CAP_CHOWN], calls: &[Calls::Supervise], paths: None }
             .enter()
             .unwrap();
         assert_eq!(caps::read(None, caps::CapSet::Effective).unwrap(), expected);
