@@ -37,7 +37,7 @@ impl KnownVoters {
 }
 
 /// A member of the roster, as the leader knows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Candidate {
     /// The node's failure domain. Nodes without the label share one domain.
     pub rack: String,

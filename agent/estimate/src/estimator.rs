@@ -30,7 +30,7 @@ pub struct PresentTask {
     pub usual: Option<UsualUsage>,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 struct Task {
     limit: [f32; 2],
     /// The CPU and memory series, or `None` until there is a sample or a profile.
@@ -50,14 +50,7 @@ impl Task {
         let start = |of: UsualUsage| RESOURCES.map(|r| Series::starting_at(of.peak[r], of.mean[r], part));
         let now = usual.map_or([0.0; 2], |of| of.mean.map(|mean| mean as f32));
         let known_ms = usual.map_or(0, |of| of.observed_ms);
-        Task {
-            limit: [0.0; 2],
-            usage: usual.map(start),
-            now,
-            since_ms: now_ms,
-            known_ms,
-            has_returned: false,
-        }
+        Task { usage: usual.map(start), now, since_ms: now_ms, known_ms, ..Task::default() }
     }
 
     fn age_ms(&self, now_ms: u64) -> f64 {

@@ -80,16 +80,7 @@ impl NodeLiveness {
             let rack = rack(*id);
             let drained = drained(*id);
             let leaving = leaving(*id);
-            let seen = Candidate {
-                rack,
-                alive,
-                drained,
-                leaving,
-                lost_ledger: false,
-                zone: String::new(),
-                handicap: 0,
-                since_ms,
-            };
+            let seen = Candidate { rack, alive, drained, leaving, since_ms, ..Candidate::default() };
             (*id, seen.with_unresponsive(silent(*id)))
         };
         self.seen.iter().map(candidate).collect()

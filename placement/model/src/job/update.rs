@@ -94,7 +94,7 @@ pub struct UpdatePolicy {
 }
 
 /// Judges a new version by the requests that the proxies send to it (`update.gate` with `errors` or `latency`).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProxyGate {
     pub limits: ProxyLimits,
     /// How long a limit must be exceeded, in milliseconds. Requests are counted over at least this time.

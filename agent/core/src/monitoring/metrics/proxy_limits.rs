@@ -25,7 +25,7 @@ const MIN_REQUESTS: u128 = 20;
 const MAX_SLOW_SHARE: u64 = (100 - LATENCY_PERCENTILE) * 1_000;
 
 /// Judges the requests of the last `for`. If those are too few for a verdict, it includes earlier requests.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ProxyMeter {
     gate: ProxyGate,
     /// The version whose requests count, or `None` for all requests.
@@ -93,15 +93,7 @@ impl Counts {
 impl ProxyMeter {
     /// Creates a meter for one version or for all requests. A node's first response is only its baseline.
     pub fn new(gate: ProxyGate, version: Option<u64>) -> ProxyMeter {
-        ProxyMeter {
-            gate,
-            version,
-            baselines: BTreeMap::new(),
-            samples: VecDeque::new(),
-            first_read_ms: None,
-            above_since_ms: None,
-            has_failed: false,
-        }
+        ProxyMeter { gate, version, ..ProxyMeter::default() }
     }
 
     /// Returns the limits that the meter applies.

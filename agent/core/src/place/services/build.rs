@@ -270,13 +270,8 @@ fn without_tasks(wanted: &DesiredJob, is_awaited: bool) -> Service {
         address: record.service_address.filter(|_| record.run.is_none()),
         count: wanted.job.as_ref().map_or(0, |job| job.count),
         idle_ms: idle_ms(wanted),
-        members: Vec::new(),
         is_gang: wanted.job.as_ref().is_ok_and(|job| job.gang),
-        assembled: None,
         ports,
-        endpoints: BTreeMap::new(),
-        starting: false,
-        unready_since_ms: None,
         stack,
         published: job.map(|job| record.published(job)).unwrap_or_default(),
         domains: job.into_iter().flat_map(|job| &job.domain).map(|route| route.name.clone()).collect(),
@@ -288,6 +283,7 @@ fn without_tasks(wanted: &DesiredJob, is_awaited: bool) -> Service {
             has_succeeded.then_some(Reached { condition: Condition::Succeeded, node: None }),
         ),
         canary: canary(wanted),
+        ..Service::default()
     }
 }
 
