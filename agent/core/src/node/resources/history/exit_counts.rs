@@ -20,49 +20,20 @@ pub struct RunExit {
     pub notified: Option<bool>,
 }
 
-/// Counts by slot, band and cause. Only those of the last day are kept, so their number is bounded.
+/// Counts, sorted by slot, band and cause. Only those of the last day are kept, so their number is bounded.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Vec<StoredCount>", into = "Vec<StoredCount>")]
-pub(super) struct ExitCounts(BTreeMap<(u64, Band, Cause), Count>);
+pub(super) struct ExitCounts(Vec<Count>);
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Count {
+    slot: u64,
+    band: Band,
+    cause: Cause,
     all: u32,
     #[serde(default)]
     told: u32,
     #[serde(default)]
     notified: u32,
-}
-
-impl Count {
-    fn add(&mut self, other: Count) {
-        self.all = self.all.saturating_add(other.all);
-        self.told = self.told.saturating_add(other.told);
-        self.notified = self.notified.saturating_add(other.notified);
-    }
-}
-
-/// The stored form of one count.
-#[derive(Serialize, Deserialize)]
-struct StoredCount {
-    slot: u64,
-    band: Band,
-    cause: Cause,
-    #[serde(flatten)]
-    count: Count,
-}
-
-impl From<ExitCounts> for Vec<StoredCount> {
-    fn from(endings: ExitCounts) -> Vec<StoredCount> {
-        let kept = |((slot, band, cause), count)| StoredCount { slot, band, cause, count };
-        endings.0.into_iter().map(kept).collect()
-    }
-}
-
-impl From<Vec<StoredCount>> for ExitCounts {
-    fn from(kept: Vec<StoredCount>) -> ExitCounts {
-        ExitCounts(kept.into_iter().map(|of| ((of.slot, of.band, of.cause), of.count)).collect())
-    }
 }
 
 impl ExitCounts {
@@ -73,30 +44,42 @@ impl ExitCounts {
         }
         let slot = now_ms / SLOT_MS;
         // After a clock was set back, slots may be in the future: they are dropped too.
-        self.0.retain(|(at, ..), _| *at + SLOTS_PER_DAY > slot && *at <= slot);
+        self.0.retain(|count| count.slot + SLOTS_PER_DAY > slot && count.slot <= slot);
         let told = u32::from(notified.is_some());
-        let one = Count { all: 1, told, notified: u32::from(notified == Some(true)) };
-        self.0.entry((slot, band, cause)).or_default().add(one);
+        let notified = u32::from(notified == Some(true));
+        self.add_count(Count { slot, band, cause, all: 1, told, notified });
+    }
+
+    fn add_count(&mut self, new: Count) {
+        let key = |count: &Count| (count.slot, count.band, count.cause);
+        match self.0.binary_search_by_key(&key(&new), key) {
+            Ok(position) => {
+                let sum = &mut self.0[position];
+                sum.all = sum.all.saturating_add(new.all);
+                sum.told = sum.told.saturating_add(new.told);
+                sum.notified = sum.notified.saturating_add(new.notified);
+            }
+            Err(position) => self.0.insert(position, new),
+        }
     }
 
     /// Shifts all times after the wall clock was set.
     pub(super) fn shift(&mut self, by_ms: i64) {
-        let slots = by_ms / SLOT_MS.cast_signed();
-        let all = std::mem::take(&mut self.0).into_iter();
-        self.0 =
-            all.map(|((at, band, cause), n)| ((at.saturating_add_signed(slots), band, cause), n)).collect();
+        for count in &mut self.0 {
+            count.slot = count.slot.saturating_add_signed(by_ms / SLOT_MS.cast_signed());
+        }
     }
 
     pub(super) fn merge(&mut self, other: ExitCounts) {
-        for (of, count) in other.0 {
-            self.0.entry(of).or_default().add(count);
+        for count in other.0 {
+            self.add_count(count);
         }
     }
 
     pub(super) fn counts(&self, now_ms: u64) -> Vec<EndedRuns> {
         let slot = now_ms / SLOT_MS;
-        let of_a_day = self.0.iter().filter(|((at, ..), _)| at + SLOTS_PER_DAY > slot && *at <= slot);
-        sum_ended(of_a_day.map(|(&(at, band, cause), &Count { all, told, notified })| {
+        let of_a_day = self.0.iter().filter(|count| count.slot + SLOTS_PER_DAY > slot && count.slot <= slot);
+        sum_ended(of_a_day.map(|&Count { slot: at, band, cause, all, told, notified }| {
             let hour = if at + SLOTS_PER_HOUR > slot { all } else { 0 };
             EndedRuns { band, cause, hour, day: all, told, notified }
         }))
