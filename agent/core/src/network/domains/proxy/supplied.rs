@@ -10,15 +10,8 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ledger::{Certificate, JobRoute, Sealed};
 use serde_json::{Value, json};
 
-use super::{CERTIFICATE_PORT, Inputs, answer};
+use super::{CERTIFICATE_PORT, Inputs, answer, tls::Served};
 use crate::network::domains::sources::{self, PROXY_PASSWORD};
-
-/// The parts of the configuration that serve supplied certificates.
-pub(super) struct Supplied {
-    pub(super) automation: Value,
-    pub(super) connection_policies: Value,
-    pub(super) routes: Vec<Value>,
-}
 
 /// The names that use one secret.
 struct Group<'a> {
@@ -26,13 +19,14 @@ struct Group<'a> {
     names: Vec<&'a str>,
 }
 
-/// Returns `None` if no name has a supplied certificate. `names` has one route for each name.
+/// Adds the supplied certificates to `served`, if there are any. `names` has one route for each name.
 pub(super) fn configure<E>(
+    served: &mut Served,
     inputs: &Inputs<'_>,
     names: &BTreeMap<&str, &JobRoute>,
     open: &impl Fn(&Sealed) -> Result<String, E>,
-) -> Result<Option<Supplied>, E> {
-    let Some(password) = inputs.secrets.get(&sources::root_secret(PROXY_PASSWORD)) else { return Ok(None) };
+) -> Result<(), E> {
+    let Some(password) = inputs.secrets.get(&sources::root_secret(PROXY_PASSWORD)) else { return Ok(()) };
     let authorization = format!("Basic {}", BASE64_STANDARD.encode(format!("covey:{password}")));
     let mut policies = Vec::new();
     let mut routes = Vec::new();
@@ -63,16 +57,15 @@ pub(super) fn configure<E>(
         }
     }
     if routes.is_empty() {
-        return Ok(None);
+        return Ok(());
     }
     routes.push(json!({ "handle": [answer(404, "")] }));
     let getter =
         json!({ "via": "http", "url": format!("http://covey:{password}@127.0.0.1:{CERTIFICATE_PORT}/") });
-    Ok(Some(Supplied {
-        automation: json!({ "policies": [{ "get_certificate": [getter] }] }),
-        connection_policies: policies.into(),
-        routes,
-    }))
+    served.app["automation"] = json!({ "policies": [{ "get_certificate": [getter] }] });
+    served.connection_policies = policies.into();
+    served.certificate_routes = Some(routes);
+    Ok(())
 }
 
 /// The placer has encoded the chain and the key anew, so they contain no placeholders.

@@ -54,11 +54,7 @@ pub(super) fn served<E>(
         http,
         certificate_routes: None,
     };
-    if let Some(supplied) = supplied::configure(inputs, &names, open)? {
-        served.app["automation"] = supplied.automation;
-        served.connection_policies = supplied.connection_policies;
-        served.certificate_routes = Some(supplied.routes);
-    }
+    supplied::configure(&mut served, inputs, &names, open)?;
     Ok(served)
 }
 
