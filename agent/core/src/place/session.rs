@@ -15,7 +15,7 @@ use placement::{
 };
 use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId, UpdateRefusal};
 
-use super::{Active, Effect, MAX_OPENING_SESSIONS, PlacerAction};
+use super::{Active, Effect, MAX_OPENING_SESSIONS, PlacerAction, is_wanted_or_finished};
 use crate::node::refusal::{offer_refusal, update_refusal};
 
 /// The backoff after a refusal. It doubles from the minimum to the maximum.
@@ -180,9 +180,7 @@ impl Active {
     fn update_last_reports(&mut self, id: NodeId) {
         let Some(node) = self.view.nodes.get(&id) else { return };
         for report in node.tasks.values() {
-            if self.last.note(id, report)
-                && !matches!(self.intent.verdict(report.key), Verdict::Wanted | Verdict::Finished)
-            {
+            if self.last.note(id, report) && !is_wanted_or_finished(&self.intent, report.key) {
                 self.last_unwanted.insert(report.key);
             }
         }

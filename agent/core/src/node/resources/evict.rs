@@ -137,15 +137,13 @@ impl NodeCore {
         let pause = (MIN_PAUSE_MS << task.evictions.min(16)).min(MAX_PAUSE_MS);
         task.evictions = task.evictions.saturating_add(1);
         task.schedule_restart(now.mono_ms + pause);
-        if task.has_image_volumes {
-            let pause = format_duration(pause);
-            let text =
-                format!("{why}; restarts here after {pause}, with the volumes that its image declares");
-            self.set_reason(copy, &text);
-            return self.record_event(copy, "restarting", text);
-        }
-        self.report_eviction(copy, why);
-        let text = format!("{why}; restarts on another node, or here after {}", format_duration(pause));
+        let pause = format_duration(pause);
+        let text = if task.has_image_volumes {
+            format!("{why}; restarts here after {pause}, with the volumes that its image declares")
+        } else {
+            self.report_eviction(copy, why);
+            format!("{why}; restarts on another node, or here after {pause}")
+        };
         self.set_reason(copy, &text);
         self.record_event(copy, "restarting", text);
     }

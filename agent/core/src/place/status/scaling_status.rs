@@ -10,7 +10,7 @@ use model::{
     },
 };
 
-use crate::place::PlacerCore;
+use crate::{place::PlacerCore, text::counted};
 
 impl PlacerCore {
     /// Returns why a job has its count, or `None` if the job has no range or this node is not the placer.
@@ -49,11 +49,11 @@ fn status(ledger: &Ledger, key: &JobKey, load: LoadStatus) -> Option<ScalingStat
     let mut explanation = vec![range_text(count, scaling)];
     if let (Some(milli), Some(needed)) = (load.load_milli, load.needed) {
         let load = amount(&scaling.target, milli);
-        explanation.push(format!("the load is {load}, which needs {}", tasks(needed.max(1))));
+        explanation.push(format!("the load is {load}, which needs {}", counted(needed.max(1), "task")));
     }
     explanation.extend(hold.map(|hold| hold_text(hold, key)));
     if let Some(most) = quota_allows.filter(|_| hold != Some(Hold::Quota)) {
-        explanation.push(format!("the quota of {} will stop it at {}", key.owner, tasks(most)));
+        explanation.push(format!("the quota of {} will stop it at {}", key.owner, counted(most, "task")));
     }
     let can_sleep = job.has_tcp_port() && job.lease_ms.is_none() && job.task.container.sidecar_of.is_none();
     if scaling.min == 0 && !can_sleep {
@@ -87,7 +87,8 @@ pub fn last_count_change(record: &JobRecord) -> Option<String> {
         ScaleReason::HighLoad { load_milli } => format!("rose to {}", amount(target, load_milli)),
         ScaleReason::LowLoad { load_milli } => format!("fell to {}", amount(target, load_milli)),
     };
-    Some(format!("scaled from {} to {} because the load {cause}", change.from, tasks(current.count)))
+    let tasks = counted(current.count, "task");
+    Some(format!("scaled from {} to {tasks} because the load {cause}", change.from))
 }
 
 fn range_text(count: u32, scaling: &Scaling) -> String {
@@ -113,10 +114,6 @@ fn hold_text(hold: Hold, job: &JobKey) -> String {
         Hold::BadMetric => "the count stays because the metric is absent, negative or not a number".into(),
         Hold::RecentPeak => "the count falls once the load has stayed low for 15 minutes".into(),
     }
-}
-
-fn tasks(count: u32) -> String {
-    if count == 1 { "1 task".into() } else { format!("{count} tasks") }
 }
 
 /// Formats a load with the unit of the target.
