@@ -47,12 +47,6 @@ enum Job {
     Close(oneshot::Sender<()>),
 }
 
-/// The last event that an earlier agent has recorded; zero if there is none.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct LastEvent {
-    pub seq: u64,
-}
-
 /// A handle of the history; cheap to clone.
 #[derive(Clone)]
 pub struct History {
@@ -67,20 +61,13 @@ pub struct History {
 
 impl History {
     /// Opens the files in a directory, and starts the history thread. Unusable files produce warnings.
+    /// Also returns the sequence number of the last event that an earlier agent has recorded, or zero.
     ///
     /// # Errors
     /// Fails if the thread cannot be spawned.
-    pub fn open(
-        path: &Path,
-        me: NodeId,
-        name: &str,
-        spare: SpareBytes,
-    ) -> std::io::Result<(History, LastEvent)> {
+    pub fn open(path: &Path, me: NodeId, name: &str, spare: SpareBytes) -> std::io::Result<(History, u64)> {
         let directory = Directory::open(path, me, name, spare);
-        let last = directory
-            .of(me)
-            .last()
-            .map_or_else(LastEvent::default, |(_, file)| LastEvent { seq: file.position.event });
+        let last_seq = directory.of(me).last().map_or(0, |(_, file)| file.position.event);
         let (jobs, inbox) = mpsc::channel();
         let (wrote, written) = watch::channel(());
         let pending = Arc::<AtomicUsize>::default();
@@ -91,7 +78,7 @@ impl History {
             .spawn(move || host::supervision::span("history").in_scope(|| writer.run(&inbox)))?;
         let queries = Arc::new(Semaphore::new(1));
         let senders = Arc::default();
-        Ok((History { jobs, pending, queries, senders, written }, last))
+        Ok((History { jobs, pending, queries, senders, written }, last_seq))
     }
 
     /// Records an event, or drops it if the write buffer is full.

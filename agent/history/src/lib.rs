@@ -30,5 +30,5 @@ pub use self::{
     directory::{Directory, SpareBytes},
     error::Error,
     events::{bounded, selects},
-    handle::{History, LastEvent},
+    handle::History,
 };

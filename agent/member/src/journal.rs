@@ -178,8 +178,8 @@ mod tests {
     use super::*;
 
     fn open(dir: &std::path::Path) -> Journal {
-        let (history, last) = History::open(dir, NodeId(1), "n1", Box::new(|| i64::MAX)).unwrap();
-        Journal::new("n1", last.seq, history)
+        let (history, last_seq) = History::open(dir, NodeId(1), "n1", Box::new(|| i64::MAX)).unwrap();
+        Journal::new("n1", last_seq, history)
     }
 
     /// A user whose request is denied chooses the contents of the event: here names of 1 MB.

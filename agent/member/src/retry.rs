@@ -107,8 +107,8 @@ mod tests {
     #[tokio::test]
     async fn attempts_are_skipped_only_during_the_pauses_of_a_stuck_operation() {
         let temp = tempfile::tempdir().unwrap();
-        let (history, last) = History::open(temp.path(), NodeId(1), "n1", Box::new(|| i64::MAX)).unwrap();
-        let journal = Journal::new("n1", last.seq, history);
+        let (history, last_seq) = History::open(temp.path(), NodeId(1), "n1", Box::new(|| i64::MAX)).unwrap();
+        let journal = Journal::new("n1", last_seq, history);
         let mut retry = Retry::urgent(&journal, "cannot commit", Duration::from_millis(200));
         for now_ms in [0, 29_000] {
             retry.failed_at(now_ms, "full");
@@ -124,8 +124,8 @@ mod tests {
     #[tokio::test]
     async fn a_lasting_failure_backs_off_and_becomes_one_event_and_one_problem() {
         let temp = tempfile::tempdir().unwrap();
-        let (history, last) = History::open(temp.path(), NodeId(1), "n1", Box::new(|| i64::MAX)).unwrap();
-        let journal = Journal::new("n1", last.seq, history);
+        let (history, last_seq) = History::open(temp.path(), NodeId(1), "n1", Box::new(|| i64::MAX)).unwrap();
+        let journal = Journal::new("n1", last_seq, history);
         let first = Duration::from_millis(200);
         let mut retry = Retry::new(&journal, "cannot write", first);
         assert_eq!(retry.failed_at(0, "full"), first);

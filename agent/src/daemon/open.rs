@@ -255,10 +255,10 @@ fn open_store(
 /// Opens the history.
 fn open_journal(dir: &DataDir, identity: &Identity) -> Result<Journal, AgentError> {
     let path = dir.join("history");
-    let (history, last) =
+    let (history, last_seq) =
         History::open(&path, identity.node, &identity.name, recording::spare_bytes(dir.path()))
             .map_err(|source| AgentError::Io { what: "start the thread for", path, source })?;
-    Ok(Journal::new(&identity.name, last.seq, history))
+    Ok(Journal::new(&identity.name, last_seq, history))
 }
 
 /// Returns the identity in the data directory. If there is none, joins the configured cell or creates a new
