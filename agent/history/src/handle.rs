@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
         mpsc::{self, RecvTimeoutError},
     },
@@ -13,7 +13,7 @@ use std::{
 };
 
 use api::EventRecord;
-use host::clock;
+use host::{clock, sync::locked};
 use model::ids::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 use wire::observe::{
@@ -104,9 +104,8 @@ impl History {
         work: impl FnOnce(&mut Directory) -> T + Send + 'static,
     ) -> Option<T> {
         let (reply, result) = oneshot::channel();
-        self.jobs
-            .send(Job::Call(flush, Box::new(move |directory| drop(reply.send(work(directory))))))
-            .ok()?;
+        let job = Job::Call(flush, Box::new(move |directory| drop(reply.send(work(directory)))));
+        self.jobs.send(job).ok()?;
         result.await.ok()
     }
 
@@ -197,13 +196,12 @@ impl History {
         batch: Batch,
         alive: BTreeSet<NodeId>,
     ) -> Result<Position> {
-        let senders = || self.senders.lock().unwrap_or_else(PoisonError::into_inner);
-        if !senders().insert(node) {
+        if !locked(&self.senders).insert(node) {
             return Err(Error::Refused("it stores one batch at a time"));
         }
         let position = self.call(false, move |directory| directory.store(node, &name, batch, &alive)).await;
         tokio::time::sleep(BATCH_INTERVAL).await;
-        senders().remove(&node);
+        locked(&self.senders).remove(&node);
         position.unwrap_or(Err(Error::Refused("the agent is shutting down")))
     }
 
