@@ -66,10 +66,8 @@ fn start(
     // binary understands.
     let data = args.data.clone();
     data.iter().try_for_each(hand_over)?;
-    let config = config::config(args, socket, exe()?, token::from_env()).map_err(|why| {
-        let failure = Failure::from(Box::new(why));
-        Ended { failure: Box::new(failure), cause: Some(Lasting::Mistake) }
-    })?;
+    let config = config::config(args, socket, exe()?, token::from_env())
+        .map_err(|why| Ended { failure: Box::new(why.into()), cause: Some(Lasting::Mistake) })?;
     *place = (Some(config.data.clone()), config.socket.clone());
     if data.is_none() {
         hand_over(&config.data)?;
@@ -86,7 +84,7 @@ fn start(
 
 /// Builds the configuration from the options, the environment and the file.
 pub(crate) fn configure(args: args::Agent, socket: Option<PathBuf>) -> Result<Config, Failure> {
-    Ok(config::config(args, socket, exe()?, token::from_env()).map_err(Box::new)?)
+    Ok(config::config(args, socket, exe()?, token::from_env())?)
 }
 
 /// Runs an agent until SIGTERM or SIGINT. `ready` is called once the agent is serving requests.

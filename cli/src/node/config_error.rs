@@ -14,8 +14,6 @@ pub(crate) enum ConfigError {
     #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: io::Error },
     #[error("{path}: {why}")]
-    Syntax { path: PathBuf, why: toml::de::Error },
-    #[error("{path}: {why}")]
     Value { path: PathBuf, why: String },
     #[error("no data directory: give --data DIR, or data = \"DIR\" in {path}")]
     NoData { path: PathBuf },
@@ -29,8 +27,8 @@ pub(crate) enum ConfigError {
     NoJoin,
 }
 
-impl From<Box<ConfigError>> for Failure {
-    fn from(why: Box<ConfigError>) -> Failure {
+impl From<ConfigError> for Failure {
+    fn from(why: ConfigError) -> Failure {
         // The message already says what to do.
         Failure::new(ErrorCode::Invalid, why.to_string(), None)
     }

@@ -109,8 +109,7 @@ pub(crate) async fn init(args: Init, out: &Output) -> Result<(), Failure> {
 pub(crate) async fn join(args: Join, out: &Output) -> Result<(), Failure> {
     let members = args.members();
     let from = if args.token.is_some() { "--token" } else { TOKEN_VARIABLE };
-    let given =
-        args.token.or_else(cli::context::token::from_env).ok_or_else(|| Box::new(ConfigError::NoToken))?;
+    let given = args.token.or_else(cli::context::token::from_env).ok_or(ConfigError::NoToken)?;
     let token = cli::context::token::read(&given, from)?;
     let waiting = args.wait.then_some(Waiting { token: &token, timeout: args.timeout });
     let options = match waiting {

@@ -291,18 +291,15 @@ fn parse_service_range(text: &str) -> Result<Ipv4Net, String> {
 
 fn read(path: &PathBuf) -> Result<ConfigFile, ConfigError> {
     let text = fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
-    let file: ConfigFile =
-        toml::from_str(&text).map_err(|why| ConfigError::Syntax { path: path.clone(), why })?;
+    let invalid = |why| ConfigError::Value { path: path.clone(), why };
+    let file: ConfigFile = toml::from_str(&text).map_err(|why| invalid(why.to_string()))?;
     // These tables accept any key, so a misplaced top-level key would go unnoticed.
     let mut keys = file.label.keys().chain(file.registry.mirror.keys()).chain(file.device.keys());
-    match keys.find(|key| ["listen", "advertise", "service_range"].contains(&key.as_str())) {
-        Some(key) => {
-            let why =
-                format!("`{key}` has no effect in a table: move it above the first line with [brackets]");
-            Err(ConfigError::Value { path: path.clone(), why })
-        }
-        None => Ok(file),
+    if let Some(key) = keys.find(|key| ["listen", "advertise", "service_range"].contains(&key.as_str())) {
+        let why = format!("`{key}` has no effect in a table: move it above the first line with [brackets]");
+        return Err(invalid(why));
     }
+    Ok(file)
 }
 
 #[cfg(test)]

@@ -27,10 +27,9 @@ pub(super) fn read() -> Result<Option<String>, Failure> {
 }
 
 /// Returns the file's text with the options applied, or `None` if `old` already contains them.
-pub(super) fn changed(old: Option<&str>, machine: &Machine) -> Result<Option<String>, Box<ConfigError>> {
-    let invalid = |why: String| Box::new(ConfigError::Value { path: CONFIG.into(), why });
-    let before: Table =
-        old.unwrap_or_default().parse().map_err(|why| ConfigError::Syntax { path: CONFIG.into(), why })?;
+pub(super) fn changed(old: Option<&str>, machine: &Machine) -> Result<Option<String>, ConfigError> {
+    let invalid = |why: String| ConfigError::Value { path: CONFIG.into(), why };
+    let before = old.unwrap_or_default().parse::<Table>().map_err(|why| invalid(why.to_string()))?;
     for (key, only) in [("data", DATA), ("socket", SOCKET)] {
         if before.get(key).is_some_and(|value| value.as_str() != Some(only)) {
             return Err(invalid(format!("remove the key `{key}`: the service uses {only}")));
