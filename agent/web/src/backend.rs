@@ -16,7 +16,10 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::keys::{Caller, Key, Keys, random};
+use crate::{
+    error::internal,
+    keys::{Caller, Key, Keys, random},
+};
 
 /// The prefix of request ids from the web page, so that events can show where a change came from.
 pub const PAGE_ID_PREFIX: &str = "page:";
@@ -127,11 +130,11 @@ impl Client {
         let verb = call.action(caller.user.owner()).verb;
         if self.is_read_only() && verb.audited() != Audited::IfDenied {
             let message = format!("this key is read-only, and `{}` changes something", verb.command());
-            return Err(Refusal::new(ErrorCode::Denied, message, Some("run `covey ui` without --read-only")));
+            return Err(Refusal::denied(message, "run `covey ui` without --read-only"));
         }
         if self.is_remote && verb.need() == Need::Local {
             let message = "only a request on the node itself may make images of its files";
-            return Err(Refusal::new(ErrorCode::Denied, message, Some("use the agent's socket")));
+            return Err(Refusal::denied(message, "use the agent's socket"));
         }
         let turn = match follow {
             true => followed.clone().try_acquire_owned().ok(),
@@ -160,11 +163,7 @@ impl Replies {
             Some(Reply::End) => Ok(None),
             Some(Reply::Error(refusal)) => Err(refusal),
             Some(reply) => Ok(Some(reply)),
-            None => Err(Refusal::new(
-                ErrorCode::Internal,
-                "the agent's response ended prematurely",
-                Some("see its log"),
-            )),
+            None => Err(internal("the agent's response ended prematurely").with_hint("see its log")),
         }
     }
 

@@ -58,3 +58,7 @@ pub(crate) fn misuse(code: ErrorCode, message: impl Display) -> Refusal {
 pub(crate) fn invalid(message: impl Display) -> Refusal {
     misuse(ErrorCode::Invalid, message)
 }
+
+pub(crate) fn internal(message: impl Display) -> Refusal {
+    Refusal::new(ErrorCode::Internal, message, None)
+}

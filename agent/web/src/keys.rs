@@ -17,7 +17,7 @@ use ring::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::now_ms;
+use crate::{error::internal, now_ms};
 
 const CODE_TTL_MS: u64 = 10 * 60_000;
 /// The maximum lifetime of a key, which equals that of a login.
@@ -171,7 +171,7 @@ impl Keys {
         how: impl FnOnce(&mut BTreeMap<String, Key>) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         let now = (self.now_ms)();
-        let mut result = Err(Refusal::new(ErrorCode::Internal, "the keys were not changed", None));
+        let mut result = Err(internal("the keys were not changed"));
         self.stored.send_if_modified(|stored| {
             // The clock may be wrong, so expired keys stay while there is room.
             if stored.0.len() >= MAX_KEYS_PER_USER {
@@ -195,8 +195,7 @@ pub(crate) fn unauthenticated(message: &str) -> Refusal {
 /// 128 unpredictable bits, in hex.
 pub(crate) fn random() -> Result<String, Refusal> {
     let mut bits = [0; 16];
-    let failed = |_| Refusal::new(ErrorCode::Internal, "cannot get random numbers from the kernel", None);
-    SystemRandom::new().fill(&mut bits).map_err(failed)?;
+    SystemRandom::new().fill(&mut bits).map_err(|_| internal("cannot get random numbers from the kernel"))?;
     Ok(hex(&bits))
 }
 

@@ -14,13 +14,17 @@ use api::{
 };
 use axum::http::Method;
 use futures_util::future::BoxFuture;
-use model::error::{ErrorCode, Refusal};
+use model::error::Refusal;
 use percent_encoding::percent_decode_str;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::{backend::Client, error::invalid, input::Input};
+use crate::{
+    backend::Client,
+    error::{internal, invalid},
+    input::Input,
+};
 
 pub(crate) type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 type Handler = for<'a> fn(&'a Context) -> BoxFuture<'a, Result<Plan, Refusal>>;
@@ -297,7 +301,7 @@ impl Context {
         if let (true, Plan::Call(call)) = (self.dry_run, &plan)
             && call.metadata().route == Kind::Change
         {
-            let missing = || Refusal::new(ErrorCode::Internal, "this change has no dry run", None);
+            let missing = || internal("this change has no dry run");
             return Ok(Plan::call(calls::Predict { change: call.rules().dry_run().ok_or_else(missing)? }));
         }
         Ok(plan)
@@ -320,9 +324,8 @@ impl Context {
         call: C,
     ) -> Result<C::Response, Refusal> {
         let document = self.client.send(call.into(), self.id.clone(), false).await?.document().await?;
-        serde_json::from_value(document).map_err(|why| {
-            Refusal::new(ErrorCode::Internal, format!("cannot parse the agent's response: {why}"), None)
-        })
+        serde_json::from_value(document)
+            .map_err(|why| internal(format!("cannot parse the agent's response: {why}")))
     }
 }
 

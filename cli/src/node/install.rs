@@ -347,7 +347,7 @@ fn join_line(addr: &str, token: &str, with_sudo: bool) -> String {
 }
 
 fn conflict(message: impl std::fmt::Display, hint: &str) -> Failure {
-    Refusal::new(ErrorCode::Conflict, message, Some(hint)).into()
+    Refusal::conflict(message, hint).into()
 }
 
 fn io_error(what: &'static str, path: &Path, source: std::io::Error) -> Failure {

@@ -2,10 +2,10 @@
 
 use std::thread;
 
-use model::error::{ErrorCode, Refusal};
+use model::error::Refusal;
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::route::Context;
+use crate::{error::internal, route::Context};
 
 /// The TOML parser can build a tree of 6,400 levels before covey checks the depth, and drops that tree recursively.
 const STACK_BYTES: usize = 64 << 20;
@@ -39,12 +39,14 @@ async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
 }
 
 fn failed(why: impl std::error::Error) -> Refusal {
-    Refusal::new(ErrorCode::Internal, format!("cannot run the parser: {why}"), None)
+    internal(format!("cannot run the parser: {why}"))
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use model::error::ErrorCode;
+
     use super::*;
 
     #[tokio::test]

@@ -60,7 +60,7 @@ impl Rejected {
 
 pub(super) fn conflict(job: &str, participle: &str) -> Refusal {
     let message = format!("the job {job} was {participle} while you were editing");
-    Refusal::new(ErrorCode::Conflict, message, Some("compare your text with the current definition"))
+    Refusal::conflict(message, "compare your text with the current definition")
 }
 
 pub(super) async fn prepare(context: &Context, edit: &Edit) -> Result<Prepared, Rejected> {
