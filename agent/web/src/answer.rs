@@ -59,14 +59,8 @@ pub(crate) async fn document(context: &Context) -> Result<Value, Refusal> {
         Plan::Call(call) if call.is::<calls::Logs>() => {
             log(context.client.send(*call, None, false).await?).await
         }
-        Plan::Call(call) => {
-            let replies = context.client.send(*call, context.id.clone(), false).await?;
-            Ok(redacted(context, replies.document().await?))
-        }
-        Plan::OneJob(call, only) => {
-            let replies = context.client.send(*call, context.id.clone(), false).await?;
-            only(replies.document().await?).map_err(Refusal::failed)
-        }
+        Plan::Call(call) => Ok(redacted(context, context.document(*call).await?)),
+        Plan::OneJob(call, only) => only(context.document(*call).await?).map_err(Refusal::failed),
         Plan::Multiplex(_) => Err(invalid("this route is a stream")),
     }
 }

@@ -13,7 +13,6 @@ use model::{
     ids::RequestId,
 };
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::{
@@ -165,17 +164,6 @@ impl Replies {
             Some(reply) => Ok(Some(reply)),
             None => Err(internal("the agent's response ended prematurely").with_hint("see its log")),
         }
-    }
-
-    /// Reads a response that consists of a single document.
-    pub(crate) async fn document(mut self) -> Result<Value, Refusal> {
-        let mut document = Value::Null;
-        while let Some(reply) = self.next().await? {
-            if let Reply::Item(item) = reply {
-                document = item;
-            }
-        }
-        Ok(document)
     }
 }
 

@@ -7,7 +7,7 @@
 use std::any::TypeId;
 
 use api::{
-    Call, JobName,
+    Call, JobName, Reply,
     calls::{self, Declaration, FieldSource, FieldVisitor, route::Kind},
     documents::change::{Changed, Submitted, SubmittedAll},
     documents::{Single, whatif::WhatIf},
@@ -318,12 +318,24 @@ impl Context {
         Ok(JobName { owner: (owner != "-").then_some(owner), name: self.path("name")? })
     }
 
+    /// Makes a call whose response consists of a single document.
+    pub(crate) async fn document(&self, call: Call) -> Result<Value, Refusal> {
+        let mut replies = self.client.send(call, self.id.clone(), false).await?;
+        let mut document = Value::Null;
+        while let Some(reply) = replies.next().await? {
+            if let Reply::Item(item) = reply {
+                document = item;
+            }
+        }
+        Ok(document)
+    }
+
     /// Makes a call, and decodes its response.
     pub(crate) async fn ask<C: Declaration<Response: DeserializeOwned>>(
         &self,
         call: C,
     ) -> Result<C::Response, Refusal> {
-        let document = self.client.send(call.into(), self.id.clone(), false).await?.document().await?;
+        let document = self.document(call.into()).await?;
         serde_json::from_value(document)
             .map_err(|why| internal(format!("cannot parse the agent's response: {why}")))
     }
