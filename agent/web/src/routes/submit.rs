@@ -76,14 +76,14 @@ pub(super) fn routes() -> Vec<Route> {
             /// A JSON merge patch (RFC 7386) of the job's document.
             patch: Map<String, Value>,
             read: Option<ReadVersion>, again: bool = false, force: bool = false,
-        ) -> Submitted, |c| set(c, Patch(patch.into()), read, again, force).await?)
+        ) -> Submitted, |c| set(c, patch.into(), read, again, force).await?)
         .dry_run::<Diff>(),
         route!(POST "/v1/jobs/{owner}/{name}/limits", "Changes the limits of a job's tasks", (
             cpu: Option<Amount>, memory: Option<Amount>, read: Option<ReadVersion>,
         ) -> Submitted, |c| {
             let mut task = json!({});
             merge(&mut task, json!({"cpu": cpu, "memory": memory}));
-            set(c, Patch(json!({"task": task})), read, false, false).await?
+            set(c, json!({"task": task}), read, false, false).await?
         })
         .dry_run::<Diff>()
         .for_page(),
@@ -118,7 +118,7 @@ async fn preview_scale(context: &Context, count: u32) -> Result<Plan, Refusal> {
     let there = context.ask(calls::ShowJob { job: context.job()? }).await?;
     let has_range = there.document["count"].is_object();
     let before = there.job.count;
-    let patched = set(context, Patch(json!({"count": count})), None, false, false).await?;
+    let patched = set(context, json!({"count": count}), None, false, false).await?;
     if !has_range {
         return Ok(patched.into_plan());
     }
@@ -130,9 +130,10 @@ async fn preview_scale(context: &Context, count: u32) -> Result<Plan, Refusal> {
     Ok(Plan::Document(json!(diff)))
 }
 
+/// Applies a JSON merge patch (RFC 7386) to the job's document.
 async fn set(
     context: &Context,
-    Patch(patch): Patch,
+    patch: Value,
     read: Option<ReadVersion>,
     again: bool,
     force: bool,
@@ -156,9 +157,6 @@ async fn set(
     let call = calls::RunAll { keep_images, keep_origin: true, again, force, ..one };
     Ok(Patched { call, dry_run: context.dry_run })
 }
-
-/// A JSON merge patch (RFC 7386) of a job's document.
-struct Patch(Value);
 
 /// The submission of a patched job.
 struct Patched {
