@@ -104,7 +104,7 @@ pub enum Event {
     /// The value of a run's gate metric in thousandths, or the reason why it has no value.
     GateRead {
         run: RunId,
-        figure: Result<i64, String>,
+        figure: Result<i64, Refusal>,
     },
     /// The digests of the images that are fully downloaded to the node.
     ImagesChanged(BTreeSet<String>),

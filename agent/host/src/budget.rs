@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use model::error::Refusal;
 use nix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
 
@@ -41,13 +42,14 @@ impl Budget<'_> {
     ///
     /// # Errors
     /// Says why the computation must stop. All later calls fail too.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), Refusal> {
         if (self.is_abandoned)() {
-            return Err("the evaluation was cancelled".into());
+            return Err(Refusal::failed("the evaluation was cancelled"));
         }
         // The elapsed time is checked first, because reading it needs no system call.
         if self.begun.elapsed() > self.limit && self.spent() > self.limit {
-            return Err(format!("the evaluation needs more than {} s of CPU time", self.limit.as_secs()));
+            let seconds = self.limit.as_secs();
+            return Err(Refusal::failed(format!("the evaluation needs more than {seconds} s of CPU time")));
         }
         Ok(())
     }
@@ -61,7 +63,7 @@ pub async fn compute<T: Send + 'static>(
     lanes: &Lanes<1>,
     payer: Payer<'_>,
     work: impl FnOnce(&Budget<'_>) -> T + Send + 'static,
-) -> Result<T, String> {
+) -> Result<T, Refusal> {
     let place = lanes.enter(payer.owner).await;
     let is_tenant = payer.is_tenant;
     let (sender, result) = oneshot::channel::<T>();
@@ -78,8 +80,10 @@ pub async fn compute<T: Send + 'static>(
             thread::sleep(spent * REST_FACTOR);
         }
     };
-    thread::Builder::new().spawn(run).map_err(|why| format!("cannot start a thread: {why}"))?;
-    result.await.map_err(|_| "the evaluation was interrupted".to_string())
+    thread::Builder::new()
+        .spawn(run)
+        .map_err(|why| Refusal::failed(format!("cannot start a thread: {why}")))?;
+    result.await.map_err(|_| Refusal::failed("the evaluation was interrupted"))
 }
 
 #[cfg(test)]
@@ -90,7 +94,7 @@ mod tests {
     fn spin(budget: &Budget<'_>) -> String {
         loop {
             if let Err(why) = budget.check() {
-                return why;
+                return why.message;
             }
         }
     }

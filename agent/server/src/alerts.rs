@@ -95,14 +95,14 @@ pub(crate) async fn check_within_budget(cx: &Context<'_>, rules: Vec<Rule>) -> R
     let checked = compute(&COMPILING, Payer { owner: &owner, is_tenant }, move |budget| {
         rules.chunks(1).try_for_each(|rule| {
             let hint = Some("simplify their regular expressions, or submit fewer rules at once");
-            let refusal = |why: String| {
+            let refusal = |why: Refusal| {
                 Refusal::new(ErrorCode::Invalid, format!("cannot check the rules: {why}"), hint)
             };
             budget.check().map_err(refusal)?;
             check_rules(rule)
         })
     });
-    checked.await.map_err(Refusal::failed)?
+    checked.await?
 }
 
 /// Refuses a rule whose regular expressions the nodes could not use. The ledger checks only their syntax.

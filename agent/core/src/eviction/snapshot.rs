@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use model::{
+    error::Refusal,
     ids::JobKey,
     job::{Band, monitoring::Metrics, signal::Signal, update::Gate},
     sizing::{Automatic, Size},
@@ -60,7 +61,7 @@ pub struct GateSource {
     pub is_tenant: bool,
     pub gate: Gate,
     /// Where the metric is served, or why the task does not serve it.
-    pub target: Result<ScrapeTarget, String>,
+    pub target: Result<ScrapeTarget, Refusal>,
     /// The run has just started, so its counters are counted from zero.
     pub from_start: bool,
 }

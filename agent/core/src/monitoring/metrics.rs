@@ -18,7 +18,10 @@ pub mod traffic;
 
 use std::borrow::Cow;
 
-use model::job::selector::{LabelMatcher, MatchOp, Selector};
+use model::{
+    error::Refusal,
+    job::selector::{LabelMatcher, MatchOp, Selector},
+};
 use regex::bytes::{Regex, RegexBuilder};
 
 /// The maximum total size of a selector's compiled regular expressions. This memory is not charged to the
@@ -33,7 +36,7 @@ const MAX_SMALL_REGEX_BYTES: usize = 16 << 10;
 const MAX_MATCHED_BYTES: usize = 8 << 10;
 
 /// Called between the steps of an evaluation. An error stops the evaluation, and all later calls must fail too.
-pub type Checkpoint<'a> = &'a dyn Fn() -> Result<(), String>;
+pub type Checkpoint<'a> = &'a dyn Fn() -> Result<(), Refusal>;
 
 /// One sample line, parsed without allocating.
 pub struct Series<'t> {
@@ -122,7 +125,7 @@ impl Matcher {
     ///
     /// # Errors
     /// Returns a user-facing message if the selector is invalid or too large.
-    pub fn new(selector: &str) -> Result<Matcher, String> {
+    pub fn new(selector: &str) -> Result<Matcher, Refusal> {
         Matcher::compile(selector, MAX_REGEX_BYTES, true)
     }
 
@@ -130,13 +133,13 @@ impl Matcher {
     ///
     /// # Errors
     /// Returns a user-facing message if the selector is invalid or too large.
-    pub fn small(selector: &str) -> Result<Matcher, String> {
+    pub fn small(selector: &str) -> Result<Matcher, Refusal> {
         Matcher::compile(selector, MAX_SMALL_REGEX_BYTES, false)
     }
 
-    fn compile(selector: &str, max_bytes: usize, unicode: bool) -> Result<Matcher, String> {
+    fn compile(selector: &str, max_bytes: usize, unicode: bool) -> Result<Matcher, Refusal> {
         let Selector { metric, labels } =
-            Selector::parse(selector).map_err(|why| format!("{selector} {why}"))?;
+            Selector::parse(selector).map_err(|why| Refusal::invalid(format!("{selector} {why}")))?;
         let regexes =
             labels.iter().filter(|label| matches!(label.op, MatchOp::Matches | MatchOp::NotMatches));
         let bytes = max_bytes / regexes.count().max(1);
@@ -151,19 +154,20 @@ impl Matcher {
                 Err(regex::Error::CompiledTooBig(_)) => "too large",
                 Err(_) => "invalid",
             };
-            Err(format!("the regular expression `{}` is {why}", label.value))
+            Err(Refusal::invalid(format!("the regular expression `{}` is {why}", label.value)))
         };
-        Ok(Matcher { metric, labels: labels.into_iter().map(compile).collect::<Result<_, String>>()? })
+        Ok(Matcher { metric, labels: labels.into_iter().map(compile).collect::<Result<_, _>>()? })
     }
 
     /// Rejects a series that is too costly to match. Skipping it instead could hide errors from an alert.
-    fn check_size(&self, series: &Series<'_>) -> Result<(), String> {
+    fn check_size(&self, series: &Series<'_>) -> Result<(), Refusal> {
         if !self.labels.is_empty() && series.id.len() > MAX_MATCHED_BYTES {
-            return Err(format!(
+            let why = format!(
                 "a series of {} has more than {} KiB of labels",
                 self.metric,
                 MAX_MATCHED_BYTES >> 10
-            ));
+            );
+            return Err(Refusal::failed(why));
         }
         Ok(())
     }
@@ -231,7 +235,7 @@ mod tests {
     fn the_expressions_of_a_selector_share_one_size_limit() {
         let selector = |count| format!("r{{{}}}", vec![r#"a=~"\\w+""#; count].join(","));
         assert!(Matcher::new(&selector(3)).is_ok());
-        assert!(Matcher::new(&selector(40)).unwrap_err().contains("too large"));
+        assert!(Matcher::new(&selector(40)).unwrap_err().message.contains("too large"));
     }
 
     #[test]
@@ -285,6 +289,6 @@ mod tests {
     #[test]
     fn a_regular_expression_that_would_need_much_memory_is_refused() {
         let why = Matcher::new("r{a=~\"(\\\\w{500}){500}\"}").unwrap_err();
-        assert_eq!(why, "the regular expression `(\\w{500}){500}` is too large");
+        assert_eq!(why.message, "the regular expression `(\\w{500}){500}` is too large");
     }
 }

@@ -22,6 +22,7 @@ use agent_core::{
 use agent_member::{handles::node_handle::NodeHandle, journal::Journal};
 use host::{clock, lanes::Lanes, ticks::tick};
 use model::{
+    error::Refusal,
     job::signal::{self, PressureResource},
     resources::MEMORY,
 };
@@ -48,7 +49,7 @@ static REQUESTS: Lanes<8> = Lanes::new();
 static PARSING: Lanes<1> = Lanes::new();
 
 /// The value of a signal, or why it has none.
-type Figure = Result<f64, String>;
+type Figure = Result<f64, Refusal>;
 
 /// The state kept between readings of one signal.
 #[derive(Debug, Default)]
@@ -180,16 +181,15 @@ impl Signals {
                 let cgroup = self.tree.placement(cgroup_band(source.band), &source.run.to_string());
                 let what = pressure.to_string();
                 let now = clock::now().mono_ms;
-                let stalled = cgroup
-                    .stalled_us(&what)
-                    .ok_or_else(|| format!("this node has no {what} pressure (PSI) of cgroups"))?;
+                let no_psi = || Refusal::failed(format!("this node has no {what} pressure (PSI) of cgroups"));
+                let stalled = cgroup.stalled_us(&what).ok_or_else(no_psi)?;
                 let before = reading.stalled_us.replace(stalled);
                 let at = replace(&mut reading.at_ms, now);
                 let Some(before) = before else { return Ok(0.0) };
                 Ok(stalled.saturating_sub(before) as f64 / 10.0 / now.saturating_sub(at).max(1) as f64)
             }
             signal::SignalSource::Metric { .. } => {
-                scraped.unwrap_or_else(|| Err("the tasks of its owner respond too slowly".into()))
+                scraped.unwrap_or_else(|| Err(Refusal::failed("the tasks of its owner respond too slowly")))
             }
         }
     }
@@ -205,17 +205,16 @@ impl Signals {
 
 async fn read_metric(
     owner: String,
-    address: Result<IpAddr, String>,
+    address: Result<IpAddr, Refusal>,
     target: Option<ScrapeTarget>,
     metric: String,
 ) -> Figure {
-    let ScrapeTarget { port, path } = target.ok_or("it has no such port")?;
+    let ScrapeTarget { port, path } = target.ok_or_else(|| Refusal::failed("it has no such port"))?;
     let to = SocketAddr::from((address?, port));
     let _place = REQUESTS.enter(&owner).await;
     let text = scrape(to, &path, ANSWER_TIMEOUT).await?;
-    let parse =
-        move || largest(&text, &metric).ok_or_else(|| format!("http://{to}{path} has no metric {metric}"));
-    PARSING.run(&owner, parse).await.map_err(|why| why.to_string())?
+    let missing = Refusal::failed(format!("http://{to}{path} has no metric {metric}"));
+    PARSING.run(&owner, move || largest(&text, &metric)).await.map_err(Refusal::failed)?.ok_or(missing)
 }
 
 /// The largest value of `metric`, whatever its labels.

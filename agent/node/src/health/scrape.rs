@@ -6,6 +6,7 @@ use std::{
 };
 
 use agent_core::event::RunId;
+use model::error::Refusal;
 use tokio::time::timeout;
 
 use crate::health::http_get::Get;
@@ -15,20 +16,20 @@ use crate::health::http_get::Get;
 const MAX_BODY_BYTES: usize = 4 << 20;
 
 /// Returns the address at which this host reaches a run, or why it cannot.
-pub(crate) type AddressOf = Box<dyn Fn(RunId) -> Result<IpAddr, String> + Send + Sync>;
+pub(crate) type AddressOf = Box<dyn Fn(RunId) -> Result<IpAddr, Refusal> + Send + Sync>;
 
 /// Fetches a task's metrics, and returns the response body.
 ///
 /// # Errors
 /// The message names the request and says why it failed.
-pub(crate) async fn scrape(to: SocketAddr, path: &str, within: Duration) -> Result<String, String> {
+pub(crate) async fn scrape(to: SocketAddr, path: &str, within: Duration) -> Result<String, Refusal> {
     let get = Get { to, host: None, path, user_agent: "covey-metrics" };
     let why = match timeout(within, get.body(MAX_BODY_BYTES)).await {
         Ok(Ok(body)) => return Ok(String::from_utf8_lossy(&body).into_owned()),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no response within {} ms", within.as_millis()),
     };
-    Err(format!("GET http://{to}{path}: {why}"))
+    Err(Refusal::failed(format!("GET http://{to}{path}: {why}")))
 }
 
 #[cfg(test)]
@@ -41,7 +42,7 @@ mod tests {
 
     use super::*;
 
-    async fn answer(answer: Vec<u8>) -> Result<String, String> {
+    async fn answer(answer: Vec<u8>) -> Result<String, Refusal> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = listener.local_addr().unwrap();
         // Only the silent server is meant to reach the timeout.
@@ -55,7 +56,7 @@ mod tests {
             }
         });
         let read = scrape(to, "/metrics", timeout).await;
-        read.map_err(|why| why.replace(&to.to_string(), "TO"))
+        read.map_err(|why| Refusal::failed(why.message.replace(&to.to_string(), "TO")))
     }
 
     #[tokio::test]
@@ -69,7 +70,7 @@ mod tests {
             (large, "response too large (limit 4 MiB)"),
             (Vec::new(), "no response within 500 ms"),
         ] {
-            assert_eq!(answer(text).await.unwrap_err(), format!("GET http://TO/metrics: {why}"));
+            assert_eq!(answer(text).await.unwrap_err().message, format!("GET http://TO/metrics: {why}"));
         }
     }
 
@@ -77,13 +78,13 @@ mod tests {
     async fn a_chunked_response_counts_only_with_its_last_chunk() {
         let begin = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nt 1\r\n";
         assert_eq!(answer(format!("{begin}0\r\n\r\n").into()).await.unwrap(), "t 1");
-        assert!(answer(begin.into()).await.unwrap_err().contains("truncated"));
+        assert!(answer(begin.into()).await.unwrap_err().message.contains("truncated"));
     }
 
     #[tokio::test]
     async fn an_answer_below_its_length_is_refused() {
         let with = |length| answer(format!("HTTP/1.0 200 OK\r\nContent-Length: {length}\r\n\r\nt 1").into());
         assert_eq!(with(3).await.unwrap(), "t 1");
-        assert!(with(4).await.unwrap_err().contains("truncated"));
+        assert!(with(4).await.unwrap_err().message.contains("truncated"));
     }
 }

@@ -6,6 +6,7 @@ use agent_core::{
     event::{RunId, StartRun},
     network::addresses::TaskAddress,
 };
+use model::error::Refusal;
 use oci::bundle::Bundle;
 use oci_network::{Attachment, Error, Namespace, files::NetworkMode};
 
@@ -90,7 +91,7 @@ impl Containers {
             let name = run.to_string();
             let own = containers.networks.address(&name);
             let address = own.or_else(|| on_loopback(&Bundle::at(containers.bundles.join(name))));
-            address.map(Into::into).ok_or_else(|| "its run has ended".into())
+            address.map(Into::into).ok_or_else(|| Refusal::failed("its run has ended"))
         })
     }
 

@@ -5,14 +5,14 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
 };
 
-use model::job::update::Gate;
+use model::{error::Refusal, job::update::Gate};
 
 use crate::monitoring::metrics::{Checkpoint, Matcher, is_counter, series};
 
 /// The maximum number of counter series that one alert selector may match.
 const MAX_SMALL_SERIES: usize = 5_000;
 
-type Compile = fn(&str) -> Result<Matcher, String>;
+type Compile = fn(&str) -> Result<Matcher, Refusal>;
 
 /// Computes a metric's value over a sliding window of one run's readings.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Meter {
     ///
     /// # Errors
     /// Fails if a selector is invalid or too large.
-    pub fn new(gate: &Gate, from_start: bool) -> Result<Meter, String> {
+    pub fn new(gate: &Gate, from_start: bool) -> Result<Meter, Refusal> {
         Meter::with(gate, Matcher::new, from_start, usize::MAX)
     }
 
@@ -65,12 +65,12 @@ impl Meter {
     ///
     /// # Errors
     /// Fails if a selector is invalid or too large.
-    pub fn small(gate: &Gate) -> Result<Meter, String> {
+    pub fn small(gate: &Gate) -> Result<Meter, Refusal> {
         Meter::with(gate, Matcher::small, false, MAX_SMALL_SERIES)
     }
 
-    fn with(gate: &Gate, compile: Compile, from_start: bool, max_series: usize) -> Result<Meter, String> {
-        let sum = |selector: &str| -> Result<Sum, String> {
+    fn with(gate: &Gate, compile: Compile, from_start: bool, max_series: usize) -> Result<Meter, Refusal> {
+        let sum = |selector: &str| -> Result<Sum, Refusal> {
             let matcher = compile(selector)?;
             let last = from_start.then(Vec::new);
             Ok(Sum { selector: selector.to_string(), matcher, last, max_series, increase: 0.0 })
@@ -100,7 +100,7 @@ impl Meter {
         text: &str,
         at_ms: u64,
         checkpoint: Checkpoint<'_>,
-    ) -> Result<Option<i64>, String> {
+    ) -> Result<Option<i64>, Refusal> {
         self.is_idle = false;
         let metric = self.metric.read(text, checkpoint);
         let of = self.of.as_mut().map(|of| of.read(text, checkpoint));
@@ -115,8 +115,10 @@ impl Meter {
         {
             self.is_idle = true;
             let name = self.of.as_ref().map_or("", |of| &of.selector);
-            let only_start = self.readings.len() == 1;
-            return if only_start { Err(format!("{name} has not increased yet")) } else { Ok(None) };
+            if self.readings.len() == 1 {
+                return Err(Refusal::failed(format!("{name} has not increased yet")));
+            }
+            return Ok(None);
         }
         self.readings.push_back(now);
         while self.readings.len() > 2 && self.readings[1].at_ms.saturating_add(self.window_ms) <= at_ms {
@@ -128,7 +130,7 @@ impl Meter {
         let figure = of.map_or(value, |of| value / of);
         if figure.is_nan() || figure.is_infinite() && of.is_some() {
             let of = of.map_or(String::new(), |of| format!(" / {of}"));
-            return Err(format!("{value}{of} is not a number"));
+            return Err(Refusal::failed(format!("{value}{of} is not a number")));
         }
         let unit = if self.percent { 100_000.0 } else { 1_000.0 };
         // The cast saturates on overflow.
@@ -150,10 +152,10 @@ pub(super) struct Sum {
 
 impl Sum {
     /// Creates a sum with the memory limits of [`Meter::small`].
-    pub(super) fn small(selector: &str) -> Result<Sum, String> {
+    pub(super) fn small(selector: &str) -> Result<Sum, Refusal> {
         let matcher = Matcher::small(selector)?;
         Ok(Sum {
-            selector: selector.to_string(),
+            selector: selector.into(),
             matcher,
             last: None,
             max_series: MAX_SMALL_SERIES,
@@ -161,7 +163,7 @@ impl Sum {
         })
     }
 
-    pub(super) fn read(&mut self, text: &str, checkpoint: Checkpoint<'_>) -> Result<Total, String> {
+    pub(super) fn read(&mut self, text: &str, checkpoint: Checkpoint<'_>) -> Result<Total, Refusal> {
         checkpoint()?;
         let metric = &self.matcher.metric;
         let counts = is_counter(text, metric);
@@ -182,17 +184,20 @@ impl Sum {
         // Programs often create a counter series on first use, so a missing series counts as 0. But if the
         // metric lacks the label altogether, the job file has a mistake.
         if values.is_empty() && !(counts && known) {
-            return Err(format!("no series matches {}", self.selector));
+            return Err(Refusal::failed(format!("no series matches {}", self.selector)));
         }
         // An infinite gauge is above any limit. A counter cannot be infinite.
         if sum.is_nan() || sum.is_infinite() && counts {
-            return Err(format!("{} is {sum}", self.selector));
+            return Err(Refusal::failed(format!("{} is {sum}", self.selector)));
         }
         if !counts {
             return Ok(Total::Gauge(sum));
         }
         if values.len() > self.max_series {
-            return Err(format!("{} matches more than {} series", self.selector, self.max_series));
+            return Err(Refusal::failed(format!(
+                "{} matches more than {} series",
+                self.selector, self.max_series
+            )));
         }
         values.sort_by_key(|(id, _)| *id);
         values.dedup_by_key(|(id, _)| *id);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use api::observe::monitoring::{MetricSeries, TaskMetrics};
 use model::{
+    error::Refusal,
     ids::JobKey,
     job::{monitoring::Rule, update::Gate},
     time::Now,
@@ -32,7 +33,7 @@ const MAX_IDLE_MS: u64 = 300_000;
 pub struct Scraped {
     keep: Vec<String>,
     /// The selectors in `keep`, compiled on first use.
-    matchers: Option<Result<Vec<Matcher>, String>>,
+    matchers: Option<Result<Vec<Matcher>, Refusal>>,
     times_ms: VecDeque<u64>,
     kept: Vec<Kept>,
     /// The number of series in the last scrape. `is_truncated` is set if more matched than are kept, and
@@ -78,10 +79,10 @@ fn push<T>(points: &mut VecDeque<T>, point: T) {
 }
 
 /// Counts the series in a response. Fails if there are too many.
-fn count(text: &str) -> Result<usize, String> {
+fn count(text: &str) -> Result<usize, Refusal> {
     match text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).take(MAX_SERIES + 1).count()
     {
-        count if count > MAX_SERIES => Err(format!("it has more than {MAX_SERIES} series")),
+        count if count > MAX_SERIES => Err(Refusal::failed(format!("it has more than {MAX_SERIES} series"))),
         count => Ok(count),
     }
 }
@@ -109,7 +110,7 @@ fn chosen<'t>(
 ///
 /// # Errors
 /// Fails if the selector is invalid, or if the response has too many series.
-pub fn select(text: &str, selector: &str, checkpoint: Checkpoint<'_>) -> Result<TaskMetrics, String> {
+pub fn select(text: &str, selector: &str, checkpoint: Checkpoint<'_>) -> Result<TaskMetrics, Refusal> {
     let series = count(text)? as u32;
     let matchers = [Matcher::small(selector)?];
     let counter = is_counter(text, &matchers[0].metric);
@@ -133,7 +134,7 @@ impl Scraped {
     /// Processes the result of a scrape. `rules` are the alert rules on the job's metrics.
     pub fn read(
         &mut self,
-        answer: Result<&str, String>,
+        answer: Result<&str, Refusal>,
         rules: &[Rule],
         at: Now,
         checkpoint: Checkpoint<'_>,
@@ -142,7 +143,8 @@ impl Scraped {
         self.series = counted.as_ref().map_or(0, |(_, series)| *series);
         let answer = counted.map(|(text, _)| text);
         push(&mut self.times_ms, at.wall_ms);
-        self.error = answer.clone().and_then(|text| self.keep_series(text, at.mono_ms, checkpoint)).err();
+        let stored = answer.clone().and_then(|text| self.keep_series(text, at.mono_ms, checkpoint));
+        self.error = stored.err().map(|why| why.message);
         if self.error.is_some() {
             self.kept.iter_mut().for_each(|kept| kept.push(None, at.mono_ms));
         }
@@ -156,9 +158,9 @@ impl Scraped {
     }
 
     /// Appends the new values to the kept series, and drops any series that is missing from the response.
-    fn keep_series(&mut self, text: &str, at_ms: u64, checkpoint: Checkpoint<'_>) -> Result<(), String> {
+    fn keep_series(&mut self, text: &str, at_ms: u64, checkpoint: Checkpoint<'_>) -> Result<(), Refusal> {
         let compile = || self.keep.iter().map(|selector| Matcher::small(selector)).collect();
-        let matchers = self.matchers.get_or_insert_with(compile).as_ref().map_err(String::clone)?;
+        let matchers = self.matchers.get_or_insert_with(compile).as_ref().map_err(Refusal::clone)?;
         let mut found = chosen(text, matchers, checkpoint);
         let first: Vec<Series<'_>> = found.by_ref().take(MAX_KEPT).collect();
         self.is_truncated = found.next().is_some();
@@ -224,7 +226,7 @@ impl Scraped {
 struct Judge {
     gate: Gate,
     /// Compiled on first use, because compiling counts against the budget too.
-    meter: Option<Result<Meter, String>>,
+    meter: Option<Result<Meter, Refusal>>,
     /// Whether a reading has succeeded before. The first reading of a counter is only a baseline.
     was_read: bool,
     has_figure: bool,
@@ -239,7 +241,7 @@ impl Judge {
         Judge { gate, meter: None, was_read: false, has_figure: false, above: None, text: String::new() }
     }
 
-    fn read(&mut self, answer: Result<&str, String>, at_ms: u64, checkpoint: Checkpoint<'_>) {
+    fn read(&mut self, answer: Result<&str, Refusal>, at_ms: u64, checkpoint: Checkpoint<'_>) {
         let meter = match checkpoint() {
             Ok(()) => {
                 self.meter.get_or_insert_with(|| Meter::small(&self.gate)).as_mut().map_err(|why| why.clone())
@@ -264,7 +266,7 @@ impl Judge {
             }
             Ok(None) => self.above = self.above.filter(|(_, last_ms)| at_ms < last_ms + MAX_IDLE_MS),
             // Missing data does not count as healthy, so the time above the threshold keeps counting.
-            Err(why) => (self.above, self.text) = (since_ms.map(|since_ms| (since_ms, at_ms)), why),
+            Err(why) => (self.above, self.text) = (since_ms.map(|since_ms| (since_ms, at_ms)), why.message),
         }
     }
 }

@@ -5,6 +5,7 @@
 //! have no overhead. A successor on trial is not evaluated, because it receives no requests yet.
 
 use model::{
+    error::Refusal,
     job::{monitoring::Endpoint, update::Gate},
     task::{GateReport, GateVerdict},
 };
@@ -57,10 +58,11 @@ impl Task {
     }
 
     /// Returns where a gate or a signal with the endpoint `own` reads its metric, or why it cannot.
-    pub(crate) fn scrape_target(&self, own: Option<&Endpoint>) -> Result<ScrapeTarget, String> {
-        let endpoint = self.record.spec.container.metrics_endpoint(own).ok_or("it has no `metrics`")?;
-        let port =
-            self.record.port(&endpoint.port).ok_or_else(|| format!("it has no port {}", endpoint.port))?;
+    pub(crate) fn scrape_target(&self, own: Option<&Endpoint>) -> Result<ScrapeTarget, Refusal> {
+        let endpoint = self.record.spec.container.metrics_endpoint(own);
+        let endpoint = endpoint.ok_or_else(|| Refusal::failed("it has no `metrics`"))?;
+        let no_port = || Refusal::failed(format!("it has no port {}", endpoint.port));
+        let port = self.record.port(&endpoint.port).ok_or_else(no_port)?;
         Ok(ScrapeTarget { port, path: endpoint.http })
     }
 
@@ -91,7 +93,7 @@ impl Task {
 }
 
 impl NodeCore {
-    pub(crate) fn on_gate_read(&mut self, id: RunId, figure: Result<i64, String>) {
+    pub(crate) fn on_gate_read(&mut self, id: RunId, figure: Result<i64, Refusal>) {
         let copy = id.copy();
         let now = self.now.mono_ms;
         let Some(task) = self.tasks.get_mut(&copy) else { return };
@@ -119,10 +121,10 @@ impl NodeCore {
             self.dirty.insert(copy.key);
         }
         let before = &run.gate.report;
-        if verdict == before.verdict && figure.as_ref().err().is_none_or(|why| *why == before.text) {
+        if verdict == before.verdict && figure.as_ref().err().is_none_or(|why| why.message == before.text) {
             return;
         }
-        let text = figure.map_or_else(|why| why, |figure| gate.describe(figure));
+        let text = figure.map_or_else(|why| why.message, |figure| gate.describe(figure));
         run.gate.report.verdict = verdict;
         run.gate.report.text = text.clone();
         self.dirty.insert(copy.key);

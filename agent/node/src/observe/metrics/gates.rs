@@ -19,6 +19,7 @@ use host::{
     lanes::Lanes,
     ticks::tick,
 };
+use model::error::Refusal;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::{
@@ -76,7 +77,7 @@ impl Reader {
         self: Arc<Self>,
         source: GateSource,
         meter: Option<Meter>,
-        address: Result<IpAddr, String>,
+        address: Result<IpAddr, Refusal>,
     ) -> Option<Meter> {
         let GateSource { run, owner, is_tenant, gate, target, from_start } = source;
         let _place = self.requests.enter(&owner).await;

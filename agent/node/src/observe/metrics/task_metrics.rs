@@ -27,7 +27,7 @@ use host::{
     sync::locked,
     ticks::next_tick,
 };
-use model::{ids::TaskKey, time::Now};
+use model::{error::Refusal, ids::TaskKey, time::Now};
 use tokio::{
     sync::Mutex as AsyncMutex,
     task::{AbortHandle, JoinSet},
@@ -85,7 +85,7 @@ impl Target {
         Payer { owner: &self.source.job.owner, is_tenant: self.source.is_tenant }
     }
 
-    async fn get(&self) -> Result<String, String> {
+    async fn get(&self) -> Result<String, Refusal> {
         let to = SocketAddr::from(((self.address_of)(self.source.run)?, self.source.port));
         scrape(to, &self.source.metrics.http, ANSWER_TIMEOUT).await
     }
@@ -150,7 +150,7 @@ impl Scraper {
             let job = job.clone();
             let own = target.clone();
             let cost = compute(&self.parsing, target.payer(), move |budget| {
-                let answer = answer.as_deref().map_err(String::clone);
+                let answer = answer.as_deref().map_err(Refusal::clone);
                 let mut scraped = own.scraped.blocking_lock();
                 scraped.read(answer, &ledger.metric_rules(&job), at, &|| budget.check());
                 let figures = scraped.figures(&own.source.job, own.source.run.key.index);
@@ -178,7 +178,7 @@ impl Scraper {
         let selected = compute(&self.parsing, target.payer(), move |budget| {
             select(&answer?, &selector, &|| budget.check())
         });
-        selected.await.flatten().unwrap_or_else(failed)
+        selected.await.flatten().unwrap_or_else(|why| failed(why.message))
     }
 
     /// Reads the metric by which a run is scaled. Returns `None` if the run has no `metrics`.

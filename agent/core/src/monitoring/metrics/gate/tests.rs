@@ -45,7 +45,10 @@ fn a_counter_that_is_reset_starts_from_zero() {
 #[test]
 fn what_was_counted_before_the_agent_looked_does_not_count() {
     let mut meter = share(10_000, false);
-    assert_eq!(meter.read(&answer(0, 1_000), 0, &|| Ok(())).unwrap_err(), "r_total has not increased yet");
+    assert_eq!(
+        meter.read(&answer(0, 1_000), 0, &|| Ok(())).unwrap_err().message,
+        "r_total has not increased yet"
+    );
     assert_eq!(meter.read(&answer(99, 1_001), 2_000, &|| Ok(())).unwrap(), Some(1_000));
 }
 
@@ -57,13 +60,16 @@ fn why_there_is_no_figure() {
         ("r_total{code=\"500\"} NaN", "r_total{code=~\"5..\"} is NaN"),
         ("r_total{code=\"200\"} 0", "r_total has not increased yet"),
     ] {
-        assert_eq!(share(10_000, true).read(text, 0, &|| Ok(())).unwrap_err(), why, "{text}");
+        assert_eq!(share(10_000, true).read(text, 0, &|| Ok(())).unwrap_err().message, why, "{text}");
     }
     // Without errors there is often no counter for them.
     assert_eq!(share(0, true).read("r_total{code=\"200\"} 9", 0, &|| Ok(())).unwrap(), Some(0));
 
     let mut gauges = Meter::new(&gate("waiting", Some("workers"), 0), true).unwrap();
-    assert_eq!(gauges.read("waiting 3\nworkers 0", 0, &|| Ok(())).unwrap_err(), "3 / 0 is not a number");
+    assert_eq!(
+        gauges.read("waiting 3\nworkers 0", 0, &|| Ok(())).unwrap_err().message,
+        "3 / 0 is not a number"
+    );
     assert_eq!(gauges.read("waiting 3\nworkers 4", 0, &|| Ok(())).unwrap(), Some(75_000));
     let mut gauge = Meter::new(&gate("age", None, 0), true).unwrap();
     assert_eq!(gauge.read("age +Inf", 0, &|| Ok(())).unwrap(), Some(i64::MAX));

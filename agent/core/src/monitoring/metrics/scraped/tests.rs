@@ -15,7 +15,7 @@ fn judged(rule: serde_json::Value, answers: &[Result<&str, &str>]) -> Vec<String
     let rules = rules_in(&json!({"name": "web", "alert": [rule]}));
     let mut scraped = Scraped::new(Vec::new());
     let judge = |(answer, number): (&Result<&str, &str>, u64)| {
-        scraped.read(answer.map_err(String::from), &rules, at(10 * number), &|| Ok(()));
+        scraped.read(answer.map_err(Refusal::failed), &rules, at(10 * number), &|| Ok(()));
         match scraped.figures(&JobKey { owner: "ann".into(), name: "web".into() }, 0).remove(0) {
             RuleFigures { above: 1, held_ms, .. } => format!("above {}", held_ms / 1000),
             RuleFigures { within: 1, .. } => "within".into(),
@@ -54,7 +54,7 @@ fn chosen_series_are_kept_and_counters_by_their_rate() {
     answers
         .iter()
         .zip(0..)
-        .for_each(|(it, n)| scraped.read(it.map_err(String::from), &[], at(10 * n), &|| Ok(())));
+        .for_each(|(it, n)| scraped.read(it.map_err(Refusal::failed), &[], at(10 * n), &|| Ok(())));
     let shown = scraped.document();
     let items: Vec<_> =
         shown.items.iter().map(|it| (it.name.as_str(), it.value, it.points.clone())).collect();
@@ -106,9 +106,9 @@ fn an_evaluation_stops_in_the_middle_of_a_page_and_gives_no_partial_result() {
     let steps = std::cell::Cell::new(0);
     let checkpoint = || {
         steps.set(steps.get() + 1);
-        if steps.get() > 10 { Err("spent".to_string()) } else { Ok(()) }
+        if steps.get() > 10 { Err(Refusal::failed("spent")) } else { Ok(()) }
     };
     assert_eq!(costly_rule_says(&page, &checkpoint), "web/0: spent");
     assert_eq!(steps.replace(0), 11);
-    assert_eq!(select(&page, "m", &checkpoint).err().as_deref(), Some("spent"));
+    assert_eq!(select(&page, "m", &checkpoint).err(), Some(Refusal::failed("spent")));
 }
