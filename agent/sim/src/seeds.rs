@@ -1,6 +1,28 @@
 //! Selects the seeds to run, and runs them in parallel.
 
-use std::{ops::Range, sync::Mutex};
+use std::{fmt, ops::Range, sync::Mutex};
+
+/// Describes an invariant that a run has broken, or a condition that does not hold yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Violation(pub(crate) String);
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+impl From<String> for Violation {
+    fn from(text: String) -> Self {
+        Violation(text)
+    }
+}
+
+impl From<&str> for Violation {
+    fn from(text: &str) -> Self {
+        Violation(text.to_owned())
+    }
+}
 
 /// Returns the seeds to run: only seed N with `SEED=N`, the first N with `SEEDS=N`, and otherwise the first
 /// `usual`.
@@ -16,8 +38,8 @@ pub(crate) fn seeds(usual: u64) -> Range<u64> {
 /// Runs the seeds on all CPUs until one fails. Returns the failing seed and its error.
 pub(crate) fn run_seeds(
     seeds: Range<u64>,
-    run: impl Fn(u64) -> Result<(), String> + Sync,
-) -> Option<(u64, String)> {
+    run: impl Fn(u64) -> Result<(), Violation> + Sync,
+) -> Option<(u64, Violation)> {
     let next = Mutex::new(seeds);
     let failed = Mutex::new(None);
     let threads = std::thread::available_parallelism().unwrap().get();
@@ -27,8 +49,8 @@ pub(crate) fn run_seeds(
                 while failed.lock().unwrap().is_none()
                     && let Some(seed) = { next.lock().unwrap().next() }
                 {
-                    if let Err(text) = run(seed) {
-                        failed.lock().unwrap().get_or_insert((seed, text));
+                    if let Err(violation) = run(seed) {
+                        failed.lock().unwrap().get_or_insert((seed, violation));
                     }
                 }
             });

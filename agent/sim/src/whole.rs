@@ -34,7 +34,7 @@ use self::{
 };
 use super::{
     runtime::{chance, random_in, run},
-    seeds::{self, seeds},
+    seeds::{self, Violation, seeds},
 };
 
 /// After the last fault, every desired index must be running again within this time on the side that has a
@@ -59,7 +59,7 @@ struct Outcome {
     trace: String,
 }
 
-async fn scenario(seed: u64, telling: TraceMode, without: Option<Rule>) -> Result<Outcome, String> {
+async fn scenario(seed: u64, telling: TraceMode, without: Option<Rule>) -> Result<Outcome, Violation> {
     let is_long = seed.is_multiple_of(LONG_RUN_INTERVAL) || without.is_some();
     let (sizes, jobs, actions) = if is_long { (3..8, 2..5, 10..60) } else { (3..5, 1..3, 2..7) };
     let size = random_in(sizes);
@@ -123,7 +123,7 @@ fn replay_command(seed: u64, without: Option<Rule>) -> String {
 }
 
 /// Runs the seeds. Returns the first one that failed, with its error.
-fn run_seeds(seeds: Range<u64>, all: &Mutex<Outcome>, without: Option<Rule>) -> Option<(u64, String)> {
+fn run_seeds(seeds: Range<u64>, all: &Mutex<Outcome>, without: Option<Rule>) -> Option<(u64, Violation)> {
     let telling = if seeds.clone().count() == 1 { TraceMode::Print } else { TraceMode::Off };
     seeds::run_seeds(seeds, |seed| {
         let outcome = run(seed, scenario(seed, telling, without)).0?;

@@ -45,6 +45,7 @@ use super::{
     machine::Machine,
     storage::disk::{DataDisk, Row},
 };
+use crate::seeds::Violation;
 
 #[derive(Default)]
 pub(super) struct Checks {
@@ -71,8 +72,8 @@ pub(super) struct Checks {
     intent: Intent,
 }
 
-/// The result of a check. The error describes the violation.
-type CheckResult = Result<(), String>;
+/// The result of a check.
+type CheckResult = Result<(), Violation>;
 
 impl Checks {
     pub(super) fn failed(&self) -> Option<&String> {
@@ -84,7 +85,7 @@ impl Checks {
     }
 
     fn record(&mut self, check: &'static str, verdict: CheckResult) {
-        if let Err(text) = verdict {
+        if let Err(Violation(text)) = verdict {
             self.fail(check, text);
         }
     }

@@ -18,6 +18,7 @@ use super::{
     simulation::Simulation,
     world::World,
 };
+use crate::seeds::Violation;
 
 /// The node that acts as the placer, with the newest ledger.
 pub(super) fn active_placer(world: &World) -> Option<(NodeId, &Agent, Arc<Ledger>)> {
@@ -26,14 +27,14 @@ pub(super) fn active_placer(world: &World) -> Option<(NodeId, &Agent, Arc<Ledger
     Some((*id, agent, world.ledger(*id)))
 }
 
-fn no_placer(world: &World) -> String {
+fn no_placer(world: &World) -> Violation {
     let ledgers: Vec<String> = world.agents.values().map(|agent| agent.placer.shown()).collect();
-    format!("no node acts as the placer: {ledgers:#?}")
+    Violation(format!("no node acts as the placer: {ledgers:#?}"))
 }
 
 /// Checks that each desired index runs on a node in `side`, unless there is no capacity for it. Batch tasks
 /// may also have finished.
-pub(super) fn has_recovered(simulation: &Simulation, side: &BTreeSet<NodeId>) -> Result<(), String> {
+pub(super) fn has_recovered(simulation: &Simulation, side: &BTreeSet<NodeId>) -> Result<(), Violation> {
     // A change of voters that was chosen before the last node died may still need that node.
     if simulation.majority_side().is_none_or(|now| now != *side) {
         return Ok(());
@@ -41,7 +42,7 @@ pub(super) fn has_recovered(simulation: &Simulation, side: &BTreeSet<NodeId>) ->
     let world = simulation.world.lock().unwrap();
     let Some((id, agent, ledger)) = active_placer(&world) else { return Err(no_placer(&world)) };
     if !side.contains(&id) {
-        return Err(format!("n{} acts on the wrong side of {side:?}", id.0));
+        return Err(format!("n{} acts on the wrong side of {side:?}", id.0).into());
     }
     let running = world.checks.running();
     for (key, job, _) in ledger.desired_tasks() {
@@ -54,7 +55,7 @@ pub(super) fn has_recovered(simulation: &Simulation, side: &BTreeSet<NodeId>) ->
             && defect(agent, key) != Some(Defect::Crashes)
             && !keeps_crashing_version(agent, key)
         {
-            return Err(format!("{job}/{} does not run: {:?}", key.index, agent.placer.core.plan()));
+            return Err(format!("{job}/{} does not run: {:?}", key.index, agent.placer.core.plan()).into());
         }
     }
     Ok(())
@@ -129,7 +130,7 @@ fn waits_for_job(agent: &Agent, name: &JobKey) -> bool {
 }
 
 /// Checks that exactly the desired copies run, and that the placer has nothing left to do.
-pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
+pub(super) fn has_converged(simulation: &Simulation) -> Result<(), Violation> {
     let world = simulation.world.lock().unwrap();
     let Some((placer, agent, ledger)) = active_placer(&world) else { return Err(no_placer(&world)) };
     let core = &agent.placer.core;
@@ -137,7 +138,7 @@ pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
         return Err("a plan is not carried out".into());
     };
     if world.pending_requests > 0 {
-        return Err(format!("{} requests are not answered", world.pending_requests));
+        return Err(format!("{} requests are not answered", world.pending_requests).into());
     }
     let mut running = world.checks.running();
     for (key, job, _) in ledger.desired_tasks() {
@@ -166,17 +167,17 @@ pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
             continue;
         }
         if (runs.len(), mine) != (1 - waits, 1 - waits) {
-            return Err(format!("{job}/{} runs as {runs:?}: {plan:?}", key.index));
+            return Err(format!("{job}/{} runs as {runs:?}: {plan:?}", key.index).into());
         }
         let drained = |node: &NodeId| ledger.roster.get(node).is_some_and(|member| member.draining);
         if let Some((node, run)) = runs.iter().find(|(node, _)| drained(node))
             && !plan.blocked.contains_key(&key)
         {
-            return Err(format!("{run} stays on n{}, which is drained: {plan:?}", node.0));
+            return Err(format!("{run} stays on n{}, which is drained: {plan:?}", node.0).into());
         }
     }
     if let Some((name, runs)) = running.into_iter().find(|(_, runs)| !runs.is_empty()) {
-        return Err(format!("{}/{} runs as {runs:?}, but is not wanted", name.0, name.1));
+        return Err(format!("{}/{} runs as {runs:?}, but is not wanted", name.0, name.1).into());
     }
     for (name, record) in &ledger.jobs {
         let mut keys = record.desired_indexes().map(|index| TaskKey { uid: record.uid, index });
@@ -195,7 +196,9 @@ pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
             && !waits
             && core.rollout_status(name) != Some(RolloutStatus::Complete)
         {
-            return Err(format!("{name} has not completed its rollout: {:?}", core.rollout_status(name)));
+            return Err(
+                format!("{name} has not completed its rollout: {:?}", core.rollout_status(name)).into()
+            );
         }
     }
     services_are_known(&world, &ledger)?;
@@ -204,15 +207,17 @@ pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
 }
 
 /// Checks that each node would send its requests to the placer (PROTOCOL newest-placer).
-fn placer_is_known(world: &World, placer: NodeId) -> Result<(), String> {
+fn placer_is_known(world: &World, placer: NodeId) -> Result<(), Violation> {
     match world.agents.keys().map(|id| (id, world.placer_of(*id))).find(|(_, known)| *known != Some(placer)) {
-        Some((id, known)) => Err(format!("n{} takes {known:?} for the placer, which is n{}", id.0, placer.0)),
+        Some((id, known)) => {
+            Err(format!("n{} takes {known:?} for the placer, which is n{}", id.0, placer.0).into())
+        }
         None => Ok(()),
     }
 }
 
 /// Checks that the endpoints known to each node are exactly the ready service tasks.
-fn services_are_known(world: &World, ledger: &Ledger) -> Result<(), String> {
+fn services_are_known(world: &World, ledger: &Ledger) -> Result<(), Violation> {
     let mut ready = BTreeSet::new();
     for (id, agent) in &world.agents {
         let own = agent.core.local_services().tasks;
@@ -228,7 +233,7 @@ fn services_are_known(world: &World, ledger: &Ledger) -> Result<(), String> {
         });
         let known: BTreeSet<_> = known.collect();
         if known != ready {
-            return Err(format!("n{} knows the endpoints {known:?}, but ready are {ready:?}", id.0));
+            return Err(format!("n{} knows the endpoints {known:?}, but ready are {ready:?}", id.0).into());
         }
     }
     Ok(())

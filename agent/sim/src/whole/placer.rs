@@ -288,8 +288,8 @@ impl World {
         self.mislead_placer(id, &mut event);
         let core = &mut self.agents.get_mut(&id).unwrap().placer.core;
         let actions = core.handle(now, event);
-        if let Some(Err(text)) = self.freeze.as_mut().map(|freeze| freeze.check(core, &actions)) {
-            self.checks.fail("freeze", text);
+        if let Some(Err(violation)) = self.freeze.as_mut().map(|freeze| freeze.check(core, &actions)) {
+            self.checks.fail("freeze", violation.0);
         }
         for action in actions {
             self.log(|_| format!("n{}     {action:?}", id.0));

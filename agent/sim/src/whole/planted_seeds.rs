@@ -6,7 +6,10 @@
 use std::{collections::BTreeMap, env, fs};
 
 use super::{rules::Rule, scenario, world::TraceMode};
-use crate::{runtime::run, seeds::run_seeds};
+use crate::{
+    runtime::run,
+    seeds::{Violation, run_seeds},
+};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/whole/planted_seeds.txt");
 /// If disabling a rule fails no check within this many seeds, the rule is not checked well enough.
@@ -55,12 +58,12 @@ fn expected_failures(rule: Rule) -> &'static [&'static str] {
     }
 }
 
-fn is_expected(rule: Rule, failure: &str) -> bool {
-    expected_failures(rule).iter().any(|check| failure.starts_with(check))
+fn is_expected(rule: Rule, failure: &Violation) -> bool {
+    expected_failures(rule).iter().any(|check| failure.0.starts_with(check))
 }
 
 /// Finds a seed that fails for the expected reason without the rule. Breaking one rule can also trip other checks first.
-fn search(rule: Rule, failure_of: impl Fn(u64) -> Option<String> + Sync) -> u64 {
+fn search(rule: Rule, failure_of: impl Fn(u64) -> Option<Violation> + Sync) -> u64 {
     let found = run_seeds(0..MAX_SEEDS, |seed| {
         failure_of(seed).filter(|failure| is_expected(rule, failure)).map_or(Ok(()), Err)
     });
@@ -78,7 +81,7 @@ fn stored_seeds() -> BTreeMap<String, u64> {
 
 /// Asserts that the rule's stored seed fails for the expected reason. `failure_of` runs a seed with the rule disabled,
 /// and returns `None` if all checks pass.
-pub(super) fn assert_noticed(rule: Rule, failure_of: impl Fn(u64) -> Option<String> + Sync) {
+pub(super) fn assert_noticed(rule: Rule, failure_of: impl Fn(u64) -> Option<Violation> + Sync) {
     let name = format!("{rule:?}");
     let failure = stored_seeds().get(&name).and_then(|seed| failure_of(*seed));
     if failure.as_ref().is_some_and(|failure| is_expected(rule, failure)) {

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     cell::{Cell, propose},
     runtime::{chance, kill, now, random_in, sleep},
+    seeds::Violation,
 };
 
 /// A cell that commits nothing in this many attempts is stuck.
@@ -325,9 +326,9 @@ impl Simulation {
     }
 
     /// The first failed check, if any.
-    pub(super) fn check_result(&self) -> Result<(), String> {
+    pub(super) fn check_result(&self) -> Result<(), Violation> {
         match self.world.lock().unwrap().checks.failed() {
-            Some(text) => Err(text.clone()),
+            Some(text) => Err(Violation(text.clone())),
             None => Ok(()),
         }
     }
@@ -361,8 +362,8 @@ impl Simulation {
     pub(super) async fn wait_until(
         &mut self,
         at_most: u64,
-        done: impl Fn(&Simulation) -> Result<(), String>,
-    ) -> Result<u64, String> {
+        done: impl Fn(&Simulation) -> Result<(), Violation>,
+    ) -> Result<u64, Violation> {
         let begun = now();
         loop {
             self.check_result()?;
@@ -371,7 +372,7 @@ impl Simulation {
                 Err(missing) => missing,
             };
             if now() - begun > at_most * 1_000_000 {
-                return Err(format!("after {at_most} ms {missing}"));
+                return Err(format!("after {at_most} ms {missing}").into());
             }
             self.advance(50).await;
         }

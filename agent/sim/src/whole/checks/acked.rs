@@ -28,7 +28,7 @@ impl Acked {
             match ledger.previous_answer(stamp) {
                 Some(kept) if kept == answer => drop(self.seen.insert(stamp.clone(), ())),
                 None if !self.seen.contains_key(stamp) => {}
-                kept => return Err(lost(stamp, answer, kept, ledger)),
+                kept => return Err(lost(stamp, answer, kept, ledger).into()),
             }
         }
         Ok(())
@@ -39,7 +39,7 @@ impl Acked {
         let mut kept =
             self.answers.iter().map(|(stamp, answer)| (stamp, answer, ledger.previous_answer(stamp)));
         match kept.find(|(_, answer, kept)| *kept != Some(answer)) {
-            Some((stamp, answer, kept)) => Err(lost(stamp, answer, kept, ledger)),
+            Some((stamp, answer, kept)) => Err(lost(stamp, answer, kept, ledger).into()),
             None => Ok(()),
         }
     }

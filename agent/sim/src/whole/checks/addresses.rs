@@ -11,7 +11,7 @@ pub(super) fn check_distinct(id: NodeId, machine: &Machine) -> CheckResult {
     for (run, container) in machine.living() {
         let Some(address) = container.address else { continue };
         if let Some(other) = holders.insert(address, run) {
-            return Err(format!("{run} and {other} on n{} both have the address {address}", id.0));
+            return Err(format!("{run} and {other} on n{} both have the address {address}", id.0).into());
         }
     }
     Ok(())

@@ -11,7 +11,7 @@ pub(super) fn check_capacity(id: NodeId, machine: &Machine) -> CheckResult {
         let side = machine.living().filter(|(_, run)| run.band.is_prod() == prod);
         side.for_each(|(_, run)| used.add(&run.limit));
         if let Some(short) = machine.info.capacity.first_shortage(&used) {
-            return Err(format!("n{} is over its capacity (prod: {prod}): {short:?}", id.0));
+            return Err(format!("n{} is over its capacity (prod: {prod}): {short:?}", id.0).into());
         }
     }
     Ok(())

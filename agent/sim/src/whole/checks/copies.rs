@@ -38,7 +38,8 @@ impl Copies {
                 return Err(format!(
                     "{}/{} runs as {other} and {run} on n{}",
                     container.job, run.key.index, id.0
-                ));
+                )
+                .into());
             }
         }
         if self.on.get(&id) == Some(&here) {
@@ -61,7 +62,7 @@ impl Copies {
         let counted: Vec<_> = runs.filter(|(id, run)| !excused(id, run)).collect();
         match counted.len() {
             0 | 1 => Ok(()),
-            _ => Err(format!("{}/{} runs at once: {counted:?}, and no node was lost", name.0, name.1)),
+            _ => Err(format!("{}/{} runs at once: {counted:?}, and no node was lost", name.0, name.1).into()),
         }
     }
 

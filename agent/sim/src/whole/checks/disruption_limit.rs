@@ -81,7 +81,8 @@ impl DisruptionLimit {
         if others.len() >= limit as usize {
             return Err(format!(
                 "{key} ({generation}) ends while {others:?} are down, and only {limit} may be"
-            ));
+            )
+            .into());
         }
         self.down.entry(key).or_insert(Ended { generation, at_ms, by });
         Ok(())

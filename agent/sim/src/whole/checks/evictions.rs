@@ -53,7 +53,7 @@ impl Evictions {
         };
         match gave_way.filter(same).map(|was| now_ms - was.at_ms) {
             Some(after) if after < MIN_BACKOFF_MS => {
-                Err(format!("{run} starts on n{} {after} ms after its eviction there", id.0))
+                Err(format!("{run} starts on n{} {after} ms after its eviction there", id.0).into())
             }
             _ => Ok(()),
         }

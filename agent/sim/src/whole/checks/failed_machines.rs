@@ -27,7 +27,7 @@ impl FailedMachines {
 
     pub(super) fn starts(&self, id: NodeId, run: RunId) -> CheckResult {
         match self.0.contains(&(id, run.key, run.generation)) {
-            true => Err(format!("n{} starts {run} again, which has taken it down", id.0)),
+            true => Err(format!("n{} starts {run} again, which has taken it down", id.0).into()),
             false => Ok(()),
         }
     }

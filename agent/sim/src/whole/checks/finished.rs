@@ -38,7 +38,7 @@ impl Finished {
     pub(super) fn starts(&self, id: NodeId, run: RunId, now_ms: u64) -> CheckResult {
         // A pause can fall between any check and the start that it allows.
         if self.succeeded.contains(&run.key) && !self.has_just_resumed(id, now_ms) {
-            return Err(format!("{run} starts on n{} after its success was committed", id.0));
+            return Err(format!("{run} starts on n{} after its success was committed", id.0).into());
         }
         Ok(())
     }

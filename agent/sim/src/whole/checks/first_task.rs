@@ -81,7 +81,8 @@ impl FirstTask {
             new.map(|(id, run, _)| (run.key.index, (id, run))).collect();
         match new.len() {
             0 | 1 => Ok(()),
-            _ => Err(format!("{} runs untried version {} as {new:?}: {update:?}", job.key, update.to.number)),
+            _ => Err(format!("{} runs untried version {} as {new:?}: {update:?}", job.key, update.to.number)
+                .into()),
         }
     }
 }

@@ -34,12 +34,12 @@ impl Generations {
         let of_any_task = self.newest.filter(|newest| !may_have_waited(newest));
         let of_this_task = self.offered.insert(key, generation);
         if let Some(earlier) = of_any_task.into_iter().chain(of_this_task).find(is_overtaken) {
-            return Err(format!("{key} is offered as {generation} after {earlier}"));
+            return Err(format!("{key} is offered as {generation} after {earlier}").into());
         }
         self.newest = self.newest.max(Some(generation));
         match ledger.job_by_uid(key.uid) {
             Some((_, record)) if record.desired_indexes().any(|index| index == key.index) => Ok(()),
-            _ => Err(format!("{key} is offered, but is not desired")),
+            _ => Err(format!("{key} is offered, but is not desired").into()),
         }
     }
 
@@ -55,7 +55,7 @@ impl Generations {
             if let Some(before) = self.accepted.insert((id, key), generation)
                 && before > generation
             {
-                return Err(format!("n{} writes {key} as {generation} after {before}", id.0));
+                return Err(format!("n{} writes {key} as {generation} after {before}", id.0).into());
             }
         }
         Ok(())

@@ -33,7 +33,8 @@ pub(crate) fn has_its_versions(
             return Err(format!(
                 "{run} of {} has version {} on n{}: {:?}",
                 job.key, version.number, id.0, job.record.update
-            ));
+            )
+            .into());
         }
     }
     Ok(())
@@ -49,7 +50,8 @@ pub(super) fn check_rollback_targets(ledger: &Ledger) -> CheckResult {
         {
             return Err(format!(
                 "the update of {job} would roll back to a version that never worked: {update:?}"
-            ));
+            )
+            .into());
         }
     }
     Ok(())
@@ -64,7 +66,7 @@ pub(super) fn took_over(id: NodeId, machine: &Machine, next: RunId) -> CheckResu
         matches!(container.stage, Stage::Running { .. }) && !container.told_to_end
     };
     match older.find(|(_, container)| crashes && serves(container)) {
-        Some((run, _)) => Err(format!("{next}, which crashes, replaces {run} on n{}", id.0)),
+        Some((run, _)) => Err(format!("{next}, which crashes, replaces {run} on n{}", id.0).into()),
         None => Ok(()),
     }
 }

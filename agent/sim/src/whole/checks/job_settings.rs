@@ -25,7 +25,8 @@ pub(super) fn unchanged(entry: &Entry, before: &Ledger, after: &Ledger) -> Check
                 return Err(format!(
                     "`{name}` of {job} was {old:?} and is {new:?} after {:?}",
                     entry.command
-                ));
+                )
+                .into());
             }
         }
     }

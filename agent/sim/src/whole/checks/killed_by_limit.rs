@@ -25,7 +25,8 @@ impl KilledByLimit {
         let limit = job.map_or(1, |job| job.disruption_limit()) as usize;
         match killed > limit {
             true => {
-                Err(format!("{killed} tasks of {} are killed at once, and only {limit} may be down", key.uid))
+                Err(format!("{killed} tasks of {} are killed at once, and only {limit} may be down", key.uid)
+                    .into())
             }
             false => Ok(()),
         }

@@ -40,7 +40,7 @@ impl LabelStage {
             let stages = job.job.as_ref().map_or(&[][..], |job| &job.update.stages);
             let begun = stages.get(..=update.stage as usize).unwrap_or_default();
             if is_new && !self.0.contains(&(job.uid(), update.id)) && excludes(begun, machine) {
-                return Err(format!("{run} of {} runs on n{} already: {update:?}", job.key, id.0));
+                return Err(format!("{run} of {} runs on n{} already: {update:?}", job.key, id.0).into());
             }
         }
         Ok(())

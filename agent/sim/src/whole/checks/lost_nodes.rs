@@ -34,7 +34,7 @@ impl LostNodes {
                         && !indexes.is_empty()
                         && update.lost_nodes.len().saturating_sub(*forgiven) >= TOO_MANY =>
                 {
-                    return Err(format!("the update of {job} goes on after these losses: {update:?}"));
+                    return Err(format!("the update of {job} goes on after these losses: {update:?}").into());
                 }
                 _ => {}
             }

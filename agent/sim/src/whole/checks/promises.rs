@@ -26,7 +26,9 @@ impl Promises {
     pub(super) fn opens(&mut self, id: NodeId) -> CheckResult {
         let placer = self.last_hello[&id];
         match self.answered.insert(id, placer) {
-            Some(before) if before > placer => Err(format!("n{} answers {placer:?} after {before:?}", id.0)),
+            Some(before) if before > placer => {
+                Err(format!("n{} answers {placer:?} after {before:?}", id.0).into())
+            }
             _ => Ok(()),
         }
     }

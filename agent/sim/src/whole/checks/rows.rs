@@ -68,7 +68,8 @@ impl Rows {
             return Err(format!(
                 "two writers: {id} acknowledges {position:?} after epoch {} began",
                 rows.epoch
-            ));
+            )
+            .into());
         }
         Ok(())
     }
@@ -89,7 +90,8 @@ impl Rows {
                 return Err(format!(
                     "lost: n{} mounts {} without row {row} of {position:?}",
                     node.0, mirror.id
-                ));
+                )
+                .into());
             }
             self.has_lost_rows = true;
             for (holder, other) in disks.iter().filter_map(|(holder, disk)| Some((*holder, image(disk)?))) {
@@ -115,7 +117,7 @@ impl Rows {
         }
         rows.writer = Some((run.generation, node));
         match rows.acknowledged.difference(has).next() {
-            Some(row) => Err(format!("lost: {run} starts on n{} without row {row} of {key}", node.0)),
+            Some(row) => Err(format!("lost: {run} starts on n{} without row {row} of {key}", node.0).into()),
             None => Ok(()),
         }
     }
@@ -132,7 +134,9 @@ impl Rows {
             self.acknowledged += 1;
             rows.acknowledged.insert(row);
         } else if !self.reverted.contains(&node) {
-            return Err(format!("two writers: {run} writes {key} on n{} after {:?}", node.0, rows.writer));
+            return Err(
+                format!("two writers: {run} writes {key} on n{} after {:?}", node.0, rows.writer).into()
+            );
         }
         Ok(())
     }
@@ -195,16 +199,16 @@ impl Rows {
             if let Some(row) =
                 rows.acknowledged.keys().find(|row| !primary.contains(row) || !secondary.contains(row))
             {
-                return Err(format!("lost: {key} is in sync, but a copy lacks row {row}"));
+                return Err(format!("lost: {key} is in sync, but a copy lacks row {row}").into());
             }
             let last = rows.acknowledged.values().max().filter(|last| last.epoch == mirror.pair.epoch);
             if last.is_some_and(|last| *last > mirror.acknowledged) {
-                return Err(format!("the ledger has not recorded {last:?} of {key}"));
+                return Err(format!("the ledger has not recorded {last:?} of {key}").into());
             }
         }
         match self.kept.iter().find(|(row, _)| !set_aside.contains(*row)) {
             Some((row, node)) => {
-                Err(format!("lost: the copy of n{} with row {row} was not set aside", node.0))
+                Err(format!("lost: the copy of n{} with row {row} was not set aside", node.0).into())
             }
             None => Ok(()),
         }

@@ -28,7 +28,9 @@ impl TakenBack {
             };
             let known = self.0.entry(record.uid).or_default();
             if !asked && update.id == after.applied && known.contains(&tried.document.value()) {
-                return Err(format!("{job} is updated again to a version that was rolled back: {update:?}"));
+                return Err(
+                    format!("{job} is updated again to a version that was rolled back: {update:?}").into()
+                );
             }
             if was_rolled_back(was, record) {
                 known.push(tried.document.value());

@@ -16,7 +16,7 @@ pub(super) fn went_back(after: &Ledger) -> CheckResult {
             theirs.id == update.id && !other_record.is_ended() && starts_after(record, other)
         });
         if let Some((other, _, theirs)) = others.find(|(.., theirs)| is_back(theirs) != is_back(update)) {
-            return Err(format!("{job} and {other} were updated together: {update:?}, {theirs:?}"));
+            return Err(format!("{job} and {other} were updated together: {update:?}, {theirs:?}").into());
         }
     }
     Ok(())

@@ -24,7 +24,7 @@ pub(crate) fn waits_for_user(job: &DesiredJob) -> bool {
 pub(crate) fn has_ended(job: &DesiredJob) -> CheckResult {
     match job.record.open_update() {
         Some(update) if !waits_for_user(job) => {
-            Err(format!("the update of {} does not end: {update:?}", job.key))
+            Err(format!("the update of {} does not end: {update:?}", job.key).into())
         }
         _ => Ok(()),
     }

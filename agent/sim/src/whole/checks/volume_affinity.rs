@@ -6,6 +6,7 @@ use agent_core::event::RunId;
 use model::ids::{JobKey, NodeId};
 
 use super::super::machine::Machine;
+use crate::seeds::Violation;
 
 /// Checks that no other machine has the data of a starting run. Returns whether the data is already on its
 /// node.
@@ -14,7 +15,7 @@ pub(super) fn starts(
     job: &JobKey,
     run: RunId,
     machines: &BTreeMap<NodeId, Machine>,
-) -> Result<bool, String> {
+) -> Result<bool, Violation> {
     let job = job.to_string();
     let index = run.key.index;
     let has_data =
@@ -23,7 +24,8 @@ pub(super) fn starts(
         Some((other, _)) => Err(format!(
             "{job}/{index} of {} starts on n{}, and its data is on n{}",
             run.generation, id.0, other.0
-        )),
+        )
+        .into()),
         None => Ok(has_data(&machines[&id])),
     }
 }

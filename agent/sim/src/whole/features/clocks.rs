@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::{
     cell::propose,
     runtime::{chance, random_in, run},
-    seeds::{run_seeds, seeds},
+    seeds::{Violation, run_seeds, seeds},
     whole::{
         CONVERGENCE_TIMEOUT_MS, convergence,
         faults::clock::{ClockBug, true_ms},
@@ -36,7 +36,7 @@ struct Trial {
 }
 
 impl Trial {
-    async fn begin(mode: TraceMode, bug: Option<ClockBug>) -> Result<Trial, String> {
+    async fn begin(mode: TraceMode, bug: Option<ClockBug>) -> Result<Trial, Violation> {
         let mut cell = Simulation::begin_at_level(random_in(3..6), 0, mode, None, Some(NEWER)).await;
         cell.stop_faults();
         let ids = cell.world.lock().unwrap().ids();
@@ -59,38 +59,40 @@ impl Trial {
     }
 
     /// Commits a command with the leader's time, as a user's request does.
-    async fn commit(&mut self, command: Command) -> Result<(), String> {
+    async fn commit(&mut self, command: Command) -> Result<(), Violation> {
         for _ in 0..100 {
             if let Some(leader) = self.cell.cell.leader()
                 && let Some(raft) = self.cell.cell.raft(leader)
             {
                 let at_ms = self.cell.world.lock().unwrap().machines[&leader].now().wall_ms;
                 match propose(&raft, &Entry::new(None, at_ms, command.clone())).await {
-                    Some(ledger::Answer::Refused(why)) => return Err(format!("refused: {command:?}: {why}")),
+                    Some(ledger::Answer::Refused(why)) => {
+                        return Err(format!("refused: {command:?}: {why}").into());
+                    }
                     Some(_) => return Ok(()),
                     None => {}
                 }
             }
             self.cell.advance(100).await;
         }
-        Err(format!("the cell does not commit {command:?}"))
+        Err(format!("the cell does not commit {command:?}").into())
     }
 
     /// Lets time pass, and checks that no entry gets a wrong time.
-    async fn advance_in_true_time(&mut self, millis: u64) -> Result<(), String> {
+    async fn advance_in_true_time(&mut self, millis: u64) -> Result<(), Violation> {
         for _ in 0..millis.div_ceil(500) {
             self.cell.advance(500).await;
             self.cell.check_result()?;
             let ahead_ms = self.ledger().clock_ms.saturating_sub(true_ms());
             if ahead_ms > MAX_ERROR_MS {
-                return Err(format!("cell_time: the ledger is {ahead_ms} ms ahead"));
+                return Err(format!("cell_time: the ledger is {ahead_ms} ms ahead").into());
             }
         }
         Ok(())
     }
 
     /// Checks that the schedule runs, by the true time.
-    async fn await_run(&mut self) -> Result<(), String> {
+    async fn await_run(&mut self) -> Result<(), Violation> {
         let since_ms = true_ms();
         for _ in 0..SETTLE_MS / 500 {
             self.cell.advance(500).await;
@@ -103,7 +105,7 @@ impl Trial {
     }
 
     /// One machine, most often the placer's, has a wrong clock. It may also be paused or rebooted.
-    async fn one_wrong_clock(&mut self) -> Result<(), String> {
+    async fn one_wrong_clock(&mut self) -> Result<(), Violation> {
         let anyone = self.ids[random_in(0..self.ids.len() as u64) as usize];
         let id = self.cell.cell.leader().filter(|_| chance(700)).unwrap_or(anyone);
         if chance(500) {
@@ -126,7 +128,7 @@ impl Trial {
     }
 
     /// All clocks jump by the same amount, and are corrected one after the other.
-    async fn all_clocks_jump(&mut self) -> Result<(), String> {
+    async fn all_clocks_jump(&mut self) -> Result<(), Violation> {
         let length_ms = random_in(10 * DAY_MS..1_000 * DAY_MS).cast_signed();
         let jump_ms = if chance(700) { length_ms } else { -length_ms };
         self.ids.clone().into_iter().for_each(|id| self.cell.set_clock(id, jump_ms));
@@ -140,17 +142,17 @@ impl Trial {
         self.await_run().await
     }
 
-    fn check_nothing_is_lost(&self) -> Result<(), String> {
+    fn check_nothing_is_lost(&self) -> Result<(), Violation> {
         let ledger = self.ledger();
         if ledger.jobs.get(&key("ended")).is_none_or(|job| job.summary.is_some()) {
             return Err("retention: the ended job has lost its record".into());
         }
         let lifetime = true_ms()..true_ms() + DAY_MS;
         if !ledger.tokens.get(&hash("a")).is_some_and(|token| lifetime.contains(&token.expires_ms)) {
-            return Err(format!("retention: the token has changed: {:?}", ledger.tokens));
+            return Err(format!("retention: the token has changed: {:?}", ledger.tokens).into());
         }
         if ledger.tokens.values().any(|token| token.expires_ms > lifetime.end) {
-            return Err(format!("tokens: one lasts longer than it should: {:?}", ledger.tokens));
+            return Err(format!("tokens: one lasts longer than it should: {:?}", ledger.tokens).into());
         }
         Ok(())
     }
@@ -185,7 +187,7 @@ fn quota() -> Command {
     Command::SetQuota { owner: "other".into(), band: Band::Batch, quota }
 }
 
-async fn scenario(mode: TraceMode, bug: Option<ClockBug>) -> Result<(), String> {
+async fn scenario(mode: TraceMode, bug: Option<ClockBug>) -> Result<(), Violation> {
     let mut trial = Trial::begin(mode, bug).await?;
     for _ in 0..2 {
         trial.one_wrong_clock().await?;
@@ -213,6 +215,6 @@ fn each_planted_bug_about_clocks_fails_a_check() {
     ];
     for (bug, check) in expected {
         let mut failures = (0..20).filter_map(|seed| run(seed, scenario(TraceMode::Off, Some(bug))).0.err());
-        assert!(failures.any(|failure| failure.starts_with(check)), "no check notices {bug:?}");
+        assert!(failures.any(|failure| failure.0.starts_with(check)), "no check notices {bug:?}");
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     runtime::{chance, run},
-    seeds::{run_seeds, seeds},
+    seeds::{Violation, run_seeds, seeds},
     whole::{
         CONVERGENCE_TIMEOUT_MS, RECOVERY_TIMEOUT_MS, convergence, machine::NEWER, rules::Rule,
         simulation::Simulation, world::TraceMode,
@@ -33,7 +33,7 @@ fn submit(name: &str, volumes: Value) -> Command {
 }
 
 /// Four nodes without random faults, which run the job `web` without volumes and the job `db` with volumes.
-async fn calm_cell(without: Option<Rule>) -> Result<Simulation, String> {
+async fn calm_cell(without: Option<Rule>) -> Result<Simulation, Violation> {
     let mut cell = Simulation::begin_at_level(4, 0, TraceMode::Off, without, Some(NEWER)).await;
     cell.stop_faults();
     cell.wait_until(CONVERGENCE_TIMEOUT_MS, convergence::has_converged).await?;
@@ -44,13 +44,13 @@ async fn calm_cell(without: Option<Rule>) -> Result<Simulation, String> {
 }
 
 /// Checks that all tasks of `stateless` run on other nodes, and that the placer knows the remaining ones to be unhealthy.
-fn has_given_up_its_work(cell: &Simulation, failed: NodeId, stateless: &str) -> Result<(), String> {
+fn has_given_up_its_work(cell: &Simulation, failed: NodeId, stateless: &str) -> Result<(), Violation> {
     let leader = cell.cell.leader().ok_or("there is no leader")?;
     let world = cell.world.lock().unwrap();
     let running = world.checks.running().into_iter().filter(|((job, _), _)| job.name == stateless);
     let nodes: Vec<NodeId> = running.flat_map(|(_, runs)| runs).map(|(node, _)| node).collect();
     if nodes.len() != COUNT || nodes.contains(&failed) {
-        return Err(format!("{stateless} runs on {nodes:?}, and the disk of n{} has failed", failed.0));
+        return Err(format!("{stateless} runs on {nodes:?}, and the disk of n{} has failed", failed.0).into());
     }
     let (_, view) = world.agents[&leader].placer.core.view().ok_or("there is no placer")?;
     let node = &view.nodes[&failed];
@@ -58,12 +58,14 @@ fn has_given_up_its_work(cell: &Simulation, failed: NodeId, stateless: &str) -> 
         || !node.has_failed_disk()
         || node.tasks.values().any(|task| task.healthy != Some(false))
     {
-        return Err(format!("the placer does not know that the disk of n{} has failed: {node:?}", failed.0));
+        return Err(
+            format!("the placer does not know that the disk of n{} has failed: {node:?}", failed.0).into()
+        );
     }
     Ok(())
 }
 
-async fn read_only_disk(without: Option<Rule>) -> Result<(), String> {
+async fn read_only_disk(without: Option<Rule>) -> Result<(), Violation> {
     let mut cell = calm_cell(without).await?;
     let failed = if chance(400) { cell.cell.leader().unwrap() } else { cell.any_node() };
     cell.fail_disk(failed);
@@ -80,7 +82,7 @@ async fn read_only_disk(without: Option<Rule>) -> Result<(), String> {
     cell.wait_until(CONVERGENCE_TIMEOUT_MS, convergence::has_converged).await.map(drop)
 }
 
-async fn full_disk(without: Option<Rule>) -> Result<(), String> {
+async fn full_disk(without: Option<Rule>) -> Result<(), Violation> {
     let mut cell = calm_cell(without).await?;
     let before = cell.world.lock().unwrap().checks.running();
     let full = cell.any_node();
@@ -88,7 +90,7 @@ async fn full_disk(without: Option<Rule>) -> Result<(), String> {
     cell.advance(FULL_DISK_MS).await;
     let after = cell.world.lock().unwrap().checks.running();
     if after != before {
-        return Err(format!("a full disk on n{} has moved tasks: {before:?} became {after:?}", full.0));
+        return Err(format!("a full disk on n{} has moved tasks: {before:?} became {after:?}", full.0).into());
     }
     cell.end_disk_faults().await;
     cell.wait_until(CONVERGENCE_TIMEOUT_MS, convergence::has_converged).await.map(drop)
@@ -102,7 +104,7 @@ fn a_node_with_a_read_only_disk_gives_up_its_work() {
 #[test]
 fn a_node_that_does_not_notice_its_read_only_disk_fails_a_check() {
     let failure = run(0, read_only_disk(Some(Rule::NoticeFailedDisk))).0.unwrap_err();
-    assert!(failure.contains("has failed"), "{failure}");
+    assert!(failure.0.contains("has failed"), "{failure}");
 }
 
 #[test]
@@ -113,5 +115,5 @@ fn a_node_with_a_full_disk_keeps_its_tasks() {
 #[test]
 fn a_node_that_takes_a_full_disk_for_a_failed_one_fails_a_check() {
     let failure = run(0, full_disk(Some(Rule::FullIsNotFailed))).0.unwrap_err();
-    assert!(failure.contains("has moved tasks"), "{failure}");
+    assert!(failure.0.contains("has moved tasks"), "{failure}");
 }

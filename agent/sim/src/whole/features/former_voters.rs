@@ -5,7 +5,7 @@ use model::ids::NodeId;
 
 use crate::{
     runtime::{chance, run},
-    seeds::{run_seeds, seeds},
+    seeds::{Violation, run_seeds, seeds},
     whole::{
         CONVERGENCE_TIMEOUT_MS, convergence,
         machine::NEWER,
@@ -47,13 +47,13 @@ impl World {
     }
 }
 
-fn has_lost_its_vote(cell: &Simulation, id: NodeId) -> Result<(), String> {
+fn has_lost_its_vote(cell: &Simulation, id: NodeId) -> Result<(), Violation> {
     let members = cell.cell.view(cell.cell.leader().ok_or("there is no leader")?).members();
     let is_replaced = members.nodes().all(|(node, _)| *node != id) && members.voter_ids().count() == 3;
-    if is_replaced { Ok(()) } else { Err(format!("n{} is not replaced: {members:?}", id.0)) }
+    if is_replaced { Ok(()) } else { Err(format!("n{} is not replaced: {members:?}", id.0).into()) }
 }
 
-async fn scenario(without: Option<Rule>) -> Result<(), String> {
+async fn scenario(without: Option<Rule>) -> Result<(), Violation> {
     let mut cell = Simulation::begin_at_level(4, 0, TraceMode::Off, without, Some(NEWER)).await;
     cell.stop_faults();
     cell.wait_until(CONVERGENCE_TIMEOUT_MS, convergence::has_converged).await?;
@@ -79,14 +79,14 @@ async fn scenario(without: Option<Rule>) -> Result<(), String> {
     // A real node never wins a pre-vote here, so it remains a follower of the old placer (PROTOCOL pre-vote).
     cell.cell.raft(former).unwrap().runtime_config().elect(false);
     cell.wait_until(CONVERGENCE_TIMEOUT_MS, convergence::has_converged).await?;
-    let knows_the_voters = |cell: &Simulation| {
+    let knows_the_voters = |cell: &Simulation| -> Result<(), Violation> {
         cell.world.lock().unwrap().pull_voters(former);
         let known = cell.cell.view(former).voters();
         let actual = cell.cell.view(cell.cell.leader().ok_or("there is no leader")?).voters();
         if known == actual {
             Ok(())
         } else {
-            Err(format!("n{} knows {known:?} instead of {actual:?}", former.0))
+            Err(format!("n{} knows {known:?} instead of {actual:?}", former.0).into())
         }
     };
     cell.wait_until(STEP_TIMEOUT_MS, knows_the_voters).await.map(drop)

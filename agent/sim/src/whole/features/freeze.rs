@@ -15,7 +15,7 @@ use crate::whole::{
 use crate::{
     cell::propose,
     runtime::{chance, random_in, run},
-    seeds::{run_seeds, seeds},
+    seeds::{Violation, run_seeds, seeds},
 };
 
 /// A cell without faults must commit an entry within this many attempts.
@@ -38,7 +38,7 @@ impl FreezeCheck {
         &mut self,
         core: &PlacerCore,
         actions: &[PlacerAction],
-    ) -> Result<(), String> {
+    ) -> Result<(), Violation> {
         let Some((ledger, (_, view))) = core.ledger().zip(core.view()) else { return Ok(()) };
         if ledger.freeze.is_none() {
             return Ok(());
@@ -47,7 +47,7 @@ impl FreezeCheck {
             let PlacerAction::Send { message, .. } = action else { continue };
             let (key, is_move) = match &message.command {
                 PlacerCommand::Offer(offer) if !offer.victims.is_empty() => {
-                    return Err(format!("{} preempts in a freeze", offer.key));
+                    return Err(format!("{} preempts in a freeze", offer.key).into());
                 }
                 PlacerCommand::Offer(offer) => (offer.key, view.moving.contains_key(&offer.key)),
                 PlacerCommand::UpdateInPlace(offer) => (offer.key, false),
@@ -59,7 +59,7 @@ impl FreezeCheck {
                 view.nodes.values().any(|node| node.is_being_emptied() && node.tasks.contains_key(&key));
             let (job, record) = ledger.job_by_uid(key.uid).unwrap();
             if !is_move && !is_drained && !self.was_changed(job, record) {
-                return Err(format!("nobody has asked for {:?}", message.command));
+                return Err(format!("nobody has asked for {:?}", message.command).into());
             }
         }
         Ok(())
@@ -78,7 +78,7 @@ impl FreezeCheck {
 }
 
 /// Repairs the cell, and commits the command.
-async fn commit(cell: &mut Simulation, command: Command) -> Result<(), String> {
+async fn commit(cell: &mut Simulation, command: Command) -> Result<(), Violation> {
     cell.heal();
     cell.set_loss(0);
     let entry = Entry::new(None, 0, command);
@@ -91,10 +91,10 @@ async fn commit(cell: &mut Simulation, command: Command) -> Result<(), String> {
         }
         cell.advance(100).await;
     }
-    Err(format!("the cell does not commit {entry:?}"))
+    Err(format!("the cell does not commit {entry:?}").into())
 }
 
-async fn freeze(cell: &mut Simulation) -> Result<(), String> {
+async fn freeze(cell: &mut Simulation) -> Result<(), Violation> {
     let newest =
         cell.cell.ids().into_iter().map(|id| cell.cell.ledger(id)).max_by_key(|ledger| ledger.applied);
     cell.world.lock().unwrap().freeze.as_mut().unwrap().thawed = newest.map(|ledger| Ledger::clone(&ledger));
@@ -104,7 +104,7 @@ async fn freeze(cell: &mut Simulation) -> Result<(), String> {
 
 /// Performs random actions before and then during a freeze. Returns the number of commands sent during the
 /// freeze.
-async fn scenario() -> Result<u64, String> {
+async fn scenario() -> Result<u64, Violation> {
     let mut cell = Simulation::begin_at_level(random_in(3..6), 0, TraceMode::Off, None, Some(NEWER)).await;
     cell.world.lock().unwrap().freeze = Some(FreezeCheck::default());
     (0..3).for_each(|_| spawn_request(&cell.world, true));

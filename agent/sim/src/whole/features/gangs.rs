@@ -18,7 +18,7 @@ use crate::whole::{
 };
 use crate::{
     runtime::{chance, random_in, run},
-    seeds::{run_seeds, seeds},
+    seeds::{Violation, run_seeds, seeds},
 };
 
 const NAMES: [&str; 2] = ["one", "two"];
@@ -70,27 +70,27 @@ impl World {
 
     pub(in crate::whole) fn release_member(&mut self, id: NodeId, run: RunId) {
         let Some(start) = self.gangs.held.remove(&run) else { return };
-        if let Err(text) = self.check_release(id, &start) {
+        if let Err(Violation(text)) = self.check_release(id, &start) {
             self.checks.fail("gangs", text);
         }
         self.start(id, start);
     }
 
     /// A member starts once, after all members are prepared, and not beside a member of another attempt.
-    fn check_release(&mut self, id: NodeId, start: &StartRun) -> Result<(), String> {
+    fn check_release(&mut self, id: NodeId, start: &StartRun) -> Result<(), Violation> {
         let run = start.run;
         let members = self.gangs.attempts.entry((run.key.uid, start.spec.gang.unwrap().placed)).or_default();
         if members.prepared.len() != start.spec.count as usize {
-            return Err(format!("{run} starts, but only {:?} are prepared", members.prepared));
+            return Err(format!("{run} starts, but only {:?} are prepared", members.prepared).into());
         }
         if let Some(earlier) = members.started.insert(run.key.index, run) {
-            return Err(format!("{run} starts in the same attempt as {earlier}"));
+            return Err(format!("{run} starts in the same attempt as {earlier}").into());
         }
         for (node, other) in self.checks.running().into_values().flatten() {
             let is_stranger =
                 other.key.uid == run.key.uid && members.started.get(&other.key.index) != Some(&other);
             if is_stranger && !self.checks.was_given_up(node, other) && !self.checks.was_given_up(id, run) {
-                return Err(format!("{run} starts beside {other}, which belongs to another attempt"));
+                return Err(format!("{run} starts beside {other}, which belongs to another attempt").into());
             }
         }
         Ok(())
@@ -133,7 +133,7 @@ async fn inject_fault(cell: &mut Simulation) {
 }
 
 /// Checks that each gang has succeeded or failed as a whole, and has left its nodes.
-fn have_ended(cell: &Simulation) -> Result<(), String> {
+fn have_ended(cell: &Simulation) -> Result<(), Violation> {
     let ledger = cell.cell.ledger(cell.cell.leader().ok_or("there is no leader")?);
     let world = cell.world.lock().unwrap();
     for name in NAMES {
@@ -143,16 +143,16 @@ fn have_ended(cell: &Simulation) -> Result<(), String> {
         let have_all_run = last.is_some_and(|(_, members)| members.started.len() == SIZE);
         let is_whole = successes == 0 || successes == SIZE && have_all_run;
         if !record.is_finished() || !is_whole {
-            return Err(format!("{name} has {successes} successes after {:?}", record.gang));
+            return Err(format!("{name} has {successes} successes after {:?}", record.gang).into());
         }
     }
     match world.agents.values().flat_map(|agent| agent.core.reports()).next() {
-        Some(report) => Err(format!("a node still has {report:?}")),
+        Some(report) => Err(format!("a node still has {report:?}").into()),
         None => Ok(()),
     }
 }
 
-async fn scenario() -> Result<(), String> {
+async fn scenario() -> Result<(), Violation> {
     let mut cell = Simulation::begin_at_level(random_in(3..5), 0, TraceMode::Off, None, Some(NEWER)).await;
     for name in NAMES {
         cell.propose_until_acknowledged(submit(name)).await;

@@ -22,7 +22,7 @@ use crate::whole::{
 };
 use crate::{
     runtime::{chance, random_in, run},
-    seeds::{run_seeds, seeds},
+    seeds::{Violation, run_seeds, seeds},
 };
 
 const MAX_COUNT: u32 = 12;
@@ -101,7 +101,7 @@ impl Trial {
     }
 
     /// Runs one round of measurements, and checks the invariants.
-    async fn round(&mut self) -> Result<(), String> {
+    async fn round(&mut self) -> Result<(), Violation> {
         let version = self.record().version;
         self.report_loads();
         self.cell.advance(LOAD_INTERVAL_MS).await;
@@ -110,7 +110,9 @@ impl Trial {
         let from =
             record.current_count.and_then(|current| current.change).map_or(count, |change| change.from);
         if count < self.floor || count > MAX_COUNT.min(2 * from) {
-            return Err(format!("the count went from {from} to {count}, with a floor of {}", self.floor));
+            return Err(
+                format!("the count went from {from} to {count}, with a floor of {}", self.floor).into()
+            );
         }
         if record.version != version {
             return Err("scaling has created a version".into());
@@ -118,7 +120,7 @@ impl Trial {
         self.cell.check_result()
     }
 
-    async fn pass(&mut self, millis: u64) -> Result<(), String> {
+    async fn pass(&mut self, millis: u64) -> Result<(), Violation> {
         for _ in 0..millis / LOAD_INTERVAL_MS {
             self.round().await?;
         }
@@ -130,29 +132,31 @@ impl Trial {
         what: &str,
         deadline_ms: u64,
         is_done: impl Fn(&Trial) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Violation> {
         while !is_done(self) {
             self.round().await?;
             if now_ms() > deadline_ms {
                 let count = self.record().count();
-                return Err(format!("timed out waiting for {what}: {} of {count} tasks run", self.running()));
+                return Err(
+                    format!("timed out waiting for {what}: {} of {count} tasks run", self.running()).into()
+                );
             }
         }
         Ok(())
     }
 
-    async fn settle_at(&mut self, count: u32) -> Result<(), String> {
+    async fn settle_at(&mut self, count: u32) -> Result<(), Violation> {
         let is_settled = |trial: &Trial| {
             trial.record().count() == count && trial.running() == count && trial.cell.is_whole()
         };
         self.until(&format!("{count} tasks"), now_ms() + PATIENCE_MS, is_settled).await
     }
 
-    fn placer(&self) -> Result<NodeId, String> {
-        self.cell.cell.leader().ok_or_else(|| "the cell has no leader".to_string())
+    fn placer(&self) -> Result<NodeId, Violation> {
+        self.cell.cell.leader().ok_or_else(|| "the cell has no leader".into())
     }
 
-    async fn quadruple_load(&mut self) -> Result<(), String> {
+    async fn quadruple_load(&mut self) -> Result<(), Violation> {
         // In the worst case, the load has risen just after the previous round.
         let risen_ms = now_ms() - LOAD_INTERVAL_MS;
         self.demand_milli = 4 * LOW_DEMAND_MILLI;
@@ -161,7 +165,7 @@ impl Trial {
     }
 
     /// Takes a node away, possibly for longer than the window, and brings it back.
-    async fn survive_fault(&mut self) -> Result<(), String> {
+    async fn survive_fault(&mut self) -> Result<(), Violation> {
         let node = if chance(500) { self.placer()? } else { self.cell.cell.ids()[random_in(0..3) as usize] };
         if chance(500) {
             self.cell.crash(node, chance(500));
@@ -175,7 +179,7 @@ impl Trial {
     }
 }
 
-async fn scenario() -> Result<(), String> {
+async fn scenario() -> Result<(), Violation> {
     let mut trial = Trial::begin().await;
     trial.cell.wait_until(CONVERGENCE_TIMEOUT_MS, convergence::has_converged).await?;
     trial.settle_at(LOW_COUNT).await?;

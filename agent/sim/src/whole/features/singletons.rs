@@ -20,7 +20,7 @@ use crate::whole::{
 };
 use crate::{
     runtime::{chance, random_in, run},
-    seeds::{run_seeds, seeds},
+    seeds::{Violation, run_seeds, seeds},
 };
 
 /// A container's lease as its shim knows it.
@@ -172,7 +172,7 @@ struct Trial {
 }
 
 impl Trial {
-    async fn begin(mode: TraceMode, bug: Option<Bug>) -> Result<Trial, String> {
+    async fn begin(mode: TraceMode, bug: Option<Bug>) -> Result<Trial, Violation> {
         let mut cell = Simulation::begin_at_level(5, 0, mode, None, Some(NEWER)).await;
         cell.stop_faults();
         cell.world.lock().unwrap().singletons.bug = bug;
@@ -198,7 +198,7 @@ impl Trial {
     }
 
     /// Lets time pass until the condition holds.
-    async fn watch(&mut self, done: impl Fn(&Trial) -> bool) -> Result<(), String> {
+    async fn watch(&mut self, done: impl Fn(&Trial) -> bool) -> Result<(), Violation> {
         let begun = now_ms();
         while !done(self) {
             self.cell.advance(50).await;
@@ -209,19 +209,19 @@ impl Trial {
             }
             self.seen_ms = self.copy().map_or(self.seen_ms, |_| now_ms());
             if now_ms() > begun + 60_000 {
-                return Err(format!("nothing happens for a minute; the copy is {:?}", self.copy()));
+                return Err(format!("nothing happens for a minute; the copy is {:?}", self.copy()).into());
             }
         }
         Ok(())
     }
 
-    async fn pass(&mut self, ms: u64) -> Result<(), String> {
+    async fn pass(&mut self, ms: u64) -> Result<(), Violation> {
         let until = now_ms() + ms;
         self.watch(|_| now_ms() >= until).await
     }
 
     /// Repairs everything, and waits until the placer has all reports and five voters, and a copy runs.
-    async fn rest(&mut self) -> Result<(), String> {
+    async fn rest(&mut self) -> Result<(), Violation> {
         self.cell.heal();
         self.cell.start_all().await;
         self.pass(random_in(500..1_000)).await?;
@@ -229,7 +229,7 @@ impl Trial {
     }
 
     /// Injects a fault and repairs it. Returns the longest time without a running copy, in milliseconds.
-    async fn fault(&mut self, fault: Fault) -> Result<u64, String> {
+    async fn fault(&mut self, fault: Fault) -> Result<u64, Violation> {
         let before = self.copy().ok_or("no copy runs")?;
         let node = before.0;
         let placer = self.cell.cell.leader().ok_or("no leader")?;
@@ -254,7 +254,7 @@ impl Trial {
         if is_harmless && self.lease_ms == DEFAULT_LEASE_MS {
             self.pass(self.lease_ms).await?;
             if self.copy() != Some(before) {
-                return Err(format!("{fault:?} has ended {before:?}"));
+                return Err(format!("{fault:?} has ended {before:?}").into());
             }
         }
         Ok(self.longest_ms)
@@ -263,7 +263,7 @@ impl Trial {
 
 /// Injects random faults. Returns each fault with the time by which the outage exceeded the lease, or the
 /// failure detection if that took longer, in milliseconds.
-async fn faults(mode: TraceMode, bug: Option<Bug>) -> Result<Vec<(Fault, i64)>, String> {
+async fn faults(mode: TraceMode, bug: Option<Bug>) -> Result<Vec<(Fault, i64)>, Violation> {
     use Fault::*;
     let mut trial = Trial::begin(mode, bug).await?;
     let mut times = Vec::new();
@@ -275,7 +275,7 @@ async fn faults(mode: TraceMode, bug: Option<Bug>) -> Result<Vec<(Fault, i64)>, 
         let extra_ms = trial.fault(fault).await? as i64 - trial.lease_ms.max(trial.detection_ms) as i64;
         times.push((fault, extra_ms));
         if extra_ms > MAX_EXTRA_MS as i64 && bug.is_none() {
-            return Err(format!("after {fault:?} no copy ran for {extra_ms} ms more than the lease"));
+            return Err(format!("after {fault:?} no copy ran for {extra_ms} ms more than the lease").into());
         }
     }
     Ok(times)
@@ -320,7 +320,7 @@ fn a_singleton_is_replaced_if_its_node_is_cut_off_before_it_reports_the_start() 
         }
         trial.cell.cut_between(second, placer);
         trial.pass(trial.lease_ms + MAX_EXTRA_MS).await?;
-        trial.copy().map(drop).ok_or_else(|| "no copy runs after the lease".to_owned())
+        trial.copy().map(drop).ok_or_else(|| Violation::from("no copy runs after the lease"))
     };
     assert_eq!(run_seeds(0..5, |seed| run(seed, scenario()).0), None);
 }
@@ -331,7 +331,7 @@ fn a_lease_that_is_not_kept_is_noticed() {
         let found = run_seeds(0..100, |seed| run(seed, faults(TraceMode::Off, Some(bug))).0.map(drop));
         // Unless the node is gone, the `copies` check detects the duplicate first.
         let is_twice = |text: &str| text.starts_with("singletons") || text.starts_with("copies");
-        assert!(found.as_ref().is_some_and(|(_, text)| is_twice(text)), "{bug:?}: {found:?}");
+        assert!(found.as_ref().is_some_and(|(_, violation)| is_twice(&violation.0)), "{bug:?}: {found:?}");
     }
 }
 
@@ -377,7 +377,7 @@ impl Trial {
     }
 
     /// Waits until a copy runs, cuts its node off, and returns that node once another node leads.
-    async fn cut_off_copy(&mut self) -> Result<NodeId, String> {
+    async fn cut_off_copy(&mut self) -> Result<NodeId, Violation> {
         self.rest().await?;
         let (node, _) = self.copy().ok_or("no copy runs")?;
         self.cell.partition(&BTreeSet::from([node]), true);
@@ -387,7 +387,7 @@ impl Trial {
 }
 
 /// `check_singleton` fails the trial if the second copy starts too early.
-async fn replace_batch_writer() -> Result<(), String> {
+async fn replace_batch_writer() -> Result<(), Violation> {
     let mut trial = Trial::with_batch_job(batch_writer()).await;
     let lost = trial.cut_off_copy().await?;
     trial.watch(|trial| trial.copy().is_some_and(|(node, _)| node != lost)).await?;
@@ -395,7 +395,7 @@ async fn replace_batch_writer() -> Result<(), String> {
 }
 
 /// Stops a run whose node is cut off, and returns whether it still runs when the next run starts.
-async fn runs_overlap(overlap: &'static str) -> Result<bool, String> {
+async fn runs_overlap(overlap: &'static str) -> Result<bool, Violation> {
     let mut document = batch_writer();
     document["schedule"] = json!("@yearly");
     document["overlap"] = json!(overlap);
@@ -422,7 +422,7 @@ fn the_next_run_waits_for_a_writer_on_a_falsely_dead_node_unless_runs_may_overla
             let has_overlapped = run(seed, runs_overlap(overlap)).0?;
             match has_overlapped == (overlap == "allow") {
                 true => Ok(()),
-                false => Err(format!("the runs overlapped: {has_overlapped}")),
+                false => Err(format!("the runs overlapped: {has_overlapped}").into()),
             }
         });
         assert_eq!(failed, None, "overlap = {overlap}");

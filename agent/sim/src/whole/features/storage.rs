@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::{
     runtime::{chance, random_in, run},
-    seeds::{run_seeds, seeds},
+    seeds::{Violation, run_seeds, seeds},
     whole::{
         convergence::{self, active_placer},
         faults::revert::Snapshot,
@@ -90,7 +90,7 @@ impl Trial {
         chosen.unwrap_or_else(|| self.cell.any_node())
     }
 
-    async fn random_action(&mut self) -> Result<(), String> {
+    async fn random_action(&mut self) -> Result<(), Violation> {
         let victim = self.victim();
         match random_in(0..100) {
             0..40 => self.cell.inject_fault(victim).await,
@@ -130,7 +130,7 @@ impl Trial {
     }
 
     /// The other copy survives, so the cell must lose nothing of the mirrored volume.
-    async fn revert_while_in_sync(&mut self) -> Result<(), String> {
+    async fn revert_while_in_sync(&mut self) -> Result<(), Violation> {
         self.heal().await?;
         self.cell.world.lock().unwrap().checks.rows.may_miss_revert = false;
         let snapshot = self.cell.snapshot(self.victim());
@@ -164,7 +164,7 @@ impl Trial {
     }
 
     /// Ends all faults, and waits until everything runs and is in sync.
-    async fn heal(&mut self) -> Result<(), String> {
+    async fn heal(&mut self) -> Result<(), Violation> {
         self.cell.stop_faults();
         self.cell.end_faults().await;
         self.cell.stop_faults();
@@ -243,14 +243,14 @@ impl Trial {
     }
 }
 
-fn has_healed(cell: &Simulation) -> Result<(), String> {
+fn has_healed(cell: &Simulation) -> Result<(), Violation> {
     convergence::has_converged(cell)?;
     let world = cell.world.lock().unwrap();
     let (_, agent, ledger) = active_placer(&world).unwrap();
     let (intent, view) = agent.placer.core.view().unwrap();
     let running: BTreeSet<String> = world.checks.running().into_keys().map(|(job, _)| job.name).collect();
     if running.len() != 2 || world.has_open_move() {
-        return Err(format!("{running:?} run, and a move may be open"));
+        return Err(format!("{running:?} run, and a move may be open").into());
     }
     let mirror = ledger
         .volumes
@@ -262,18 +262,18 @@ fn has_healed(cell: &Simulation) -> Result<(), String> {
         .is_some_and(|copy| copy.state == model::mirror::CopyState::Serving);
     let is_settled = mirror.move_to.is_none() && ledger.volumes.discards().next().is_none();
     if health.state != MirrorState::InSync || !is_mounted || !is_settled {
-        return Err(format!("the mirror is not in sync: {health:?}, {mirror:?}"));
+        return Err(format!("the mirror is not in sync: {health:?}, {mirror:?}").into());
     }
     Ok(())
 }
 
-fn rows_are_safe(cell: &Simulation) -> Result<(), String> {
+fn rows_are_safe(cell: &Simulation) -> Result<(), Violation> {
     let world = cell.world.lock().unwrap();
     let (_, _, ledger) = active_placer(&world).ok_or("there is no placer")?;
     world.checks.rows.are_safe(&ledger, &world.storage.disks)
 }
 
-async fn scenario(mode: TraceMode, without: Option<Rule>) -> Result<Statistics, String> {
+async fn scenario(mode: TraceMode, without: Option<Rule>) -> Result<Statistics, Violation> {
     let mut trial = Trial::begin(mode, without).await;
     for _ in 0..random_in(5..30) {
         trial.random_action().await?;
