@@ -17,6 +17,7 @@ use std::{
 };
 
 use agent_core::event::{Event, RunId};
+use mirror_core::DiskError;
 use model::{
     ids::{Generation, NodeId},
     mirror::MirrorId,
@@ -110,17 +111,17 @@ impl World {
     }
 
     /// The disk, if it accepts a write that needs space.
-    fn writable_disk(&mut self, id: NodeId) -> Result<&mut DataDisk, String> {
+    fn writable_disk(&mut self, id: NodeId) -> Result<&mut DataDisk, DiskError> {
         match self.machines[&id].disk_fault {
-            Some(fault) => Err(format!("the disk is {fault:?}")),
+            Some(fault) => Err(DiskError(format!("the disk is {fault:?}"))),
             None => Ok(self.disk(id)),
         }
     }
 
     /// The disk, if it accepts a write that needs no space.
-    fn working_disk(&mut self, id: NodeId) -> Result<&mut DataDisk, String> {
+    fn working_disk(&mut self, id: NodeId) -> Result<&mut DataDisk, DiskError> {
         match self.machines[&id].disk_fault {
-            Some(DiskFault::ReadOnly) => Err("the disk is read-only".into()),
+            Some(DiskFault::ReadOnly) => Err(DiskError("the disk is read-only".into())),
             Some(DiskFault::Full) | None => Ok(self.disk(id)),
         }
     }

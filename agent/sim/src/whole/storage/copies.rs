@@ -6,6 +6,7 @@ use agent_core::mirrors::{
     Admission, CopyFacts, CopyMemory, DiskImage, Mount, Observation, Record, Step, admit,
 };
 use ledger::{Answer, Command, Ledger, MirrorChange, MirrorStep, PairChange};
+use mirror_core::DiskError;
 use mirror_core::{Disk as _, Primary, Stored};
 use model::{
     ids::{Generation, NodeId},
@@ -37,6 +38,12 @@ pub(super) struct Slot {
 enum Setback {
     Waits,
     Failed(String),
+}
+
+impl From<DiskError> for Setback {
+    fn from(error: DiskError) -> Self {
+        Setback::Failed(error.0)
+    }
 }
 
 impl World {
@@ -135,7 +142,7 @@ impl World {
             Step::Delete => {
                 self.abort(id, mirror);
                 self.unregister(id, mirror);
-                self.working_disk(id).map_err(Setback::Failed)?.copies.remove(&mirror);
+                self.working_disk(id)?.copies.remove(&mirror);
                 *self.slot(id, mirror) = Slot::default();
             }
             Step::Release => self.release(id, mirror)?,
@@ -164,8 +171,8 @@ impl World {
                     .store(&Stored { epoch, consistent: true, baseline: None })
                     .map_err(|error| Setback::Failed(error.0))?;
             }
-            Step::StartSecondary => self.start_secondary(copy).map_err(Setback::Failed)?,
-            Step::StartPrimary(pair) => self.start_primary(copy, pair).map_err(Setback::Failed)?,
+            Step::StartSecondary => self.start_secondary(copy)?,
+            Step::StartPrimary(pair) => self.start_primary(copy, pair)?,
             Step::Mount => self.mount(id, mirror)?,
             Step::Repair | Step::Grow | Step::Restart { .. } | Step::Begin { .. } => unreachable!("{step:?}"),
         }
@@ -179,7 +186,7 @@ impl World {
         key: VolumeKey,
         stage: Stage,
     ) -> Result<&mut StoredCopy, Setback> {
-        let copy = self.writable_disk(id).map_err(Setback::Failed)?.copies.entry(mirror).or_default();
+        let copy = self.writable_disk(id)?.copies.entry(mirror).or_default();
         copy.note = Some(Note { key, stage });
         Ok(copy)
     }

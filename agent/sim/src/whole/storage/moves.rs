@@ -5,6 +5,7 @@ use std::sync::Arc;
 use agent_core::moves::{self, Ending, LocalVolumes, Source, Switch};
 use api::{JobName, calls};
 use ledger::{Answer, Command, Ledger};
+use mirror_core::DiskError;
 use model::{
     error::{ErrorCode, Refusal},
     ids::{Generation, JobKey, NodeId, Principal},
@@ -138,7 +139,7 @@ impl Host {
     }
 
     /// Changes the disk, and reports its volumes.
-    fn change_disk(&self, change: impl FnOnce(&mut World) -> Result<(), String>) -> Result<(), Refusal> {
+    fn change_disk(&self, change: impl FnOnce(&mut World) -> Result<(), DiskError>) -> Result<(), Refusal> {
         self.with(|w| change(w).map(|()| w.report_storage(self.id))).map_err(Refusal::failed)
     }
 }

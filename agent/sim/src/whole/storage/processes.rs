@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use agent_core::mirrors::Process;
 use mirror_core::{
-    Action, Disk as _, End, FlushId, LinkId, Primary, Rejection, Request, Response, Secondary,
+    Action, Disk as _, DiskError, End, FlushId, LinkId, Primary, Rejection, Request, Response, Secondary,
 };
 use model::{
     ids::NodeId,
@@ -115,20 +115,21 @@ impl World {
         }
     }
 
-    pub(super) fn start_primary(&mut self, copy: CopyId, pair: Pair) -> Result<(), String> {
+    pub(super) fn start_primary(&mut self, copy: CopyId, pair: Pair) -> Result<(), DiskError> {
         let mut image = self.open_image(copy)?;
-        image.sync().map_err(|error| error.0)?;
+        image.sync()?;
         let stored = image.medium().stored;
-        let core = Primary::start(image.clone(), stored, pair).map_err(|error| error.to_string())?;
+        let core =
+            Primary::start(image.clone(), stored, pair).map_err(|error| DiskError(error.to_string()))?;
         let position = Position { epoch: pair.epoch, writes: 0 };
         let serving = Serving { core, image, endpoint: None, position, commit: None, needs_sync: false };
         self.storage.processes.primaries.insert(copy, serving);
         Ok(())
     }
 
-    pub(super) fn start_secondary(&mut self, copy: CopyId) -> Result<(), String> {
+    pub(super) fn start_secondary(&mut self, copy: CopyId) -> Result<(), DiskError> {
         let mut image = self.open_image(copy)?;
-        image.sync().map_err(|error| error.0)?;
+        image.sync()?;
         let stored = image.medium().stored;
         let receiving =
             Receiving { core: Secondary::new(image, stored), number: self.next_number(), link: None };
@@ -136,10 +137,11 @@ impl World {
         Ok(())
     }
 
-    fn open_image(&mut self, (id, mirror): CopyId) -> Result<Image, String> {
-        let copy = self.working_disk(id)?.copies.get_mut(&mirror).ok_or("there is no copy")?;
+    fn open_image(&mut self, (id, mirror): CopyId) -> Result<Image, DiskError> {
+        let copy = self.working_disk(id)?.copies.get_mut(&mirror);
+        let copy = copy.ok_or_else(|| DiskError("there is no copy".into()))?;
         copy.disk_error = None;
-        copy.image.clone().ok_or_else(|| "there is no disk image".into())
+        copy.image.clone().ok_or_else(|| DiskError("there is no disk image".into()))
     }
 
     /// Ends a copy's process at once, if it has one.

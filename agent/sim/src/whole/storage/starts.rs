@@ -6,6 +6,7 @@ use agent_core::{
     event::{ContainerExit, Event, Fault, RunEvent, RunId},
     mirrors::{LocalCopies, MirroredIndex, StartStep, next_start_step},
 };
+use model::error::Refusal;
 use model::{
     ids::{Generation, NodeId},
     job::container::Container,
@@ -40,7 +41,7 @@ impl World {
         let key = VolumeKey { job: starting.job.clone(), index: run.key.index };
         let container = self.agents.get(&id).and_then(|agent| agent.core.container_settings(run.copy()));
         let result = match container {
-            _ if self.storage.cancelled.remove(&run) => Err("its start was cancelled".into()),
+            _ if self.storage.cancelled.remove(&run) => Err(Refusal::failed("its start was cancelled")),
             Some(container) => self.prepare_volumes(id, &key, &container),
             None => Ok(false),
         };
@@ -50,7 +51,7 @@ impl World {
                 let power = self.machines[&id].power.unwrap();
                 self.schedule(power, Duration::from_millis(50), move |w| again(w, id, run));
             }
-            Err(reason) => {
+            Err(Refusal { message: reason, .. }) => {
                 self.machines.get_mut(&id).unwrap().runs.remove(&run);
                 self.send_run_event(
                     id,
@@ -68,7 +69,7 @@ impl World {
         id: NodeId,
         key: &VolumeKey,
         container: &Container,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Refusal> {
         let ledger = self.local_ledger(id);
         let has_placer = self.placer_of(id).is_some();
         match next_start_step(&ledger, id, key, container, &self.local_copies(id, key), has_placer) {
@@ -78,7 +79,7 @@ impl World {
                 let mirror = MirrorId(self.next_number());
                 let note = Some(Note { key: key.clone(), stage: Stage::Built });
                 let copy = StoredCopy { note, image: Some(Image::new(true)), disk_error: None };
-                self.writable_disk(id)?.copies.insert(mirror, copy);
+                self.writable_disk(id).map_err(Refusal::failed)?.copies.insert(mirror, copy);
                 Ok(false)
             }
             StartStep::Start if container.mirror_bytes().is_some() => Ok(true),
@@ -89,7 +90,7 @@ impl World {
                 if ledger.volumes.new_name(key, id).is_some()
                     || is_expected && !self.disk(id).plain.contains_key(key)
                 {
-                    return Err("its volume is missing, or is being renamed".into());
+                    return Err(Refusal::failed("its volume is missing, or is being renamed"));
                 }
                 Ok(true)
             }
