@@ -1,5 +1,6 @@
 //! The command line of `hello`. Parsed by hand, because clap would take a good part of the start time.
 
+use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ impl Args {
     pub(super) fn parse(
         args: impl IntoIterator<Item = String>,
         port: Option<String>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Box<dyn Error>> {
         let mut listen = None;
         let mut listen_after = None;
         let mut tick = None;
@@ -59,7 +60,7 @@ impl Args {
                 "--tick" => tick = Some(millis(&name, &value()?)?),
                 "--exit-after" => exit_after = Some(millis(&name, &value()?)?),
                 "--broken" => broken = Some(read_broken(&value()?)?),
-                _ => return Err(format!("unknown argument {name:?}")),
+                _ => return Err(format!("unknown argument {name:?}").into()),
             }
         }
         let listen = match (listen, port) {
@@ -73,27 +74,27 @@ impl Args {
 }
 
 /// Parses `[ADDRESS]:PORT`. Host names are not resolved: the container may have no resolver.
-fn address(text: &str) -> Result<SocketAddr, String> {
+fn address(text: &str) -> Result<SocketAddr, Box<dyn Error>> {
     let full =
         if text.starts_with(':') { format!("{}{text}", Ipv4Addr::UNSPECIFIED) } else { text.to_owned() };
     full.replacen("localhost", "127.0.0.1", 1)
         .parse()
-        .map_err(|_| format!("--listen {text:?} is not [ADDRESS]:PORT with a numeric address"))
+        .map_err(|_| format!("--listen {text:?} is not [ADDRESS]:PORT with a numeric address").into())
 }
 
-fn read_broken(text: &str) -> Result<Broken, String> {
+fn read_broken(text: &str) -> Result<Broken, Box<dyn Error>> {
     match text {
         "errors" => Ok(Broken::Errors),
         "fail" => Ok(Broken::Fail),
         "hang" => Ok(Broken::Hang),
         "exit" => Ok(Broken::Exit),
-        _ => Err(format!("--broken {text:?} is not errors, fail, hang or exit")),
+        _ => Err(format!("--broken {text:?} is not errors, fail, hang or exit").into()),
     }
 }
 
-fn millis(name: &str, text: &str) -> Result<Duration, String> {
+fn millis(name: &str, text: &str) -> Result<Duration, Box<dyn Error>> {
     match text.parse() {
         Ok(millis @ 1..) => Ok(Duration::from_millis(millis)),
-        _ => Err(format!("{name} {text:?} is not a number of milliseconds from 1")),
+        _ => Err(format!("{name} {text:?} is not a number of milliseconds from 1").into()),
     }
 }

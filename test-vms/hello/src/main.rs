@@ -11,6 +11,7 @@ mod args;
 mod routes;
 
 use std::env;
+use std::error::Error;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -67,7 +68,7 @@ fn main() -> ExitCode {
     })
 }
 
-fn run_event_loop(args: Args) -> Result<ExitCode, String> {
+fn run_event_loop(args: Args) -> Result<ExitCode, Box<dyn Error>> {
     if args.broken == Some(Broken::Exit) {
         return Err("exiting with 1, because of --broken exit".into());
     }
@@ -79,7 +80,7 @@ fn run_event_loop(args: Args) -> Result<ExitCode, String> {
     code
 }
 
-async fn run(args: Args) -> Result<ExitCode, String> {
+async fn run(args: Args) -> Result<ExitCode, Box<dyn Error>> {
     let (end, ending) = watch::channel(None);
     // The handlers are installed before the first line is printed: the kernel drops an unhandled SIGTERM to pid 1.
     for (kind, name) in [(SignalKind::terminate(), "SIGTERM"), (SignalKind::interrupt(), "SIGINT")] {

@@ -26,6 +26,15 @@ const MIB: usize = 1 << 20;
 /// Length of a line that `/log` writes, its newline included.
 const LOG_LINE: usize = 100;
 
+/// Why a request is answered with status 400.
+struct BadRequest(String);
+
+impl From<String> for BadRequest {
+    fn from(why: String) -> Self {
+        BadRequest(why)
+    }
+}
+
 /// The state that requests share.
 #[derive(Default)]
 pub(super) struct State {
@@ -97,7 +106,9 @@ pub(super) async fn answer(state: Arc<State>, request: Request<Incoming>) -> Res
         "/wave" => wave(query),
         "/work" => work(query),
         "/write" => write(query),
-        "/fork" => antagonist::fork().map(|()| text("forking\n".to_owned())).map_err(|why| why.to_string()),
+        "/fork" => antagonist::fork()
+            .map(|()| text("forking\n".to_owned()))
+            .map_err(|why| BadRequest(why.to_string())),
         "/hide" => hide(state.clone(), query).await,
         "/reveal" => reveal(state.clone()).await,
         "/alloc" => alloc(state.clone(), query).await,
@@ -108,7 +119,8 @@ pub(super) async fn answer(state: Arc<State>, request: Request<Incoming>) -> Res
         "/exit" => exit(&state, query),
         path => Ok(with_status(StatusCode::NOT_FOUND, format!("hello has no route {path}\n"))),
     };
-    let answer = answered.unwrap_or_else(|wrong| with_status(StatusCode::BAD_REQUEST, format!("{wrong}\n")));
+    let answer = answered
+        .unwrap_or_else(|BadRequest(wrong)| with_status(StatusCode::BAD_REQUEST, format!("{wrong}\n")));
     let code = CODES.iter().position(|code| *code == answer.status());
     if let Some(code) = code.filter(|_| !is_watched) {
         state.answered[code].fetch_add(1, Ordering::Relaxed);
@@ -219,11 +231,11 @@ fn use_slice(share: f64) {
 }
 
 /// Uses `cpu` CPUs for `seconds` in the background. A fractional CPU spins for part of every 10 ms.
-fn burn(state: &State, query: Query) -> Result<Answer, String> {
+fn burn(state: &State, query: Query) -> Result<Answer, BadRequest> {
     let cpu: f64 = query.number("cpu", Some(1.0))?;
     let seconds: f64 = query.number("seconds", Some(1.0))?;
     if !(0.0..=1024.0).contains(&cpu) || !(0.0..=86_400.0).contains(&seconds) {
-        return Err("cpu is from 0 to 1024, seconds from 0 to 86400".to_owned());
+        return Err(BadRequest("cpu is from 0 to 1024, seconds from 0 to 86400".to_owned()));
     }
     let until = Instant::now() + Duration::from_secs_f64(seconds);
     let mut rest = cpu;
@@ -243,7 +255,7 @@ fn burn(state: &State, query: Query) -> Result<Answer, String> {
 }
 
 /// Uses between `low` and `high` of a CPU in the background, as a sine wave of `period` seconds: like the daily load of a service.
-fn wave(query: Query) -> Result<Answer, String> {
+fn wave(query: Query) -> Result<Answer, BadRequest> {
     let low: f64 = query.number("low", Some(0.0))?;
     let high: f64 = query.number("high", Some(1.0))?;
     let period: f64 = query.number("period", Some(60.0))?;
@@ -253,7 +265,9 @@ fn wave(query: Query) -> Result<Answer, String> {
         || period <= 0.0
         || !(0.0..=86_400.0).contains(&seconds)
     {
-        return Err("low and high are from 0 to 1, period above 0, seconds from 0 to 86400".to_owned());
+        return Err(BadRequest(
+            "low and high are from 0 to 1, period above 0, seconds from 0 to 86400".to_owned(),
+        ));
     }
     let run = move || {
         let begun = Instant::now();
@@ -267,7 +281,7 @@ fn wave(query: Query) -> Result<Answer, String> {
 }
 
 /// Responds after using `us` microseconds of CPU time, blocking other requests meanwhile.
-fn work(query: Query) -> Result<Answer, String> {
+fn work(query: Query) -> Result<Answer, BadRequest> {
     let micros: u64 = query.number("us", Some(1000))?;
     let time = || nix::time::clock_gettime(nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from);
     let wrong = |why| format!("cannot read the thread's CPU time: {why}");
@@ -279,7 +293,7 @@ fn work(query: Query) -> Result<Answer, String> {
 }
 
 /// Allocates and keeps `mib` MiB of memory.
-async fn alloc(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
+async fn alloc(state: Arc<State>, query: Query<'_>) -> Result<Answer, BadRequest> {
     let mib: usize = query.number("mib", None)?;
     // Writing to the memory can take long under memory pressure, and health checks must be answered meanwhile.
     respond_blocking(move || {
@@ -300,7 +314,7 @@ async fn alloc(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
 }
 
 /// Writes `mib` MiB to the disk again and again, in the background for `seconds`.
-fn write(query: Query) -> Result<Answer, String> {
+fn write(query: Query) -> Result<Answer, BadRequest> {
     let mib = query.number("mib", None)?;
     let seconds = query.number("seconds", Some(1))?;
     let until = Instant::now() + Duration::from_secs(seconds);
@@ -314,7 +328,7 @@ fn write(query: Query) -> Result<Answer, String> {
 }
 
 /// Writes `mib` MiB to an unlinked file in the directory `at`, and keeps it open.
-async fn hide(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
+async fn hide(state: Arc<State>, query: Query<'_>) -> Result<Answer, BadRequest> {
     let mib = query.number("mib", None)?;
     let at = query.given("at").unwrap_or("/dev/shm").to_owned();
     respond_blocking(move || {
@@ -327,7 +341,7 @@ async fn hide(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
 }
 
 /// Closes all files of `/hide`, which frees their memory.
-async fn reveal(state: Arc<State>) -> Result<Answer, String> {
+async fn reveal(state: Arc<State>) -> Result<Answer, BadRequest> {
     respond_blocking(move || {
         let files = std::mem::take(&mut *state.hidden.lock().unwrap_or_else(PoisonError::into_inner));
         Ok(format!("{} files given back\n", files.len()))
@@ -336,7 +350,7 @@ async fn reveal(state: Arc<State>) -> Result<Answer, String> {
 }
 
 /// Writes exactly `bytes` bytes to stdout, as numbered lines. The numbers continue over requests.
-async fn log(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
+async fn log(state: Arc<State>, query: Query<'_>) -> Result<Answer, BadRequest> {
     let bytes: usize = query.number("bytes", None)?;
     respond_blocking(move || {
         let mut rest = bytes;
@@ -354,14 +368,14 @@ async fn log(state: Arc<State>, query: Query<'_>) -> Result<Answer, String> {
 }
 
 /// Answers after `seconds`, to test that a shutdown waits for open requests.
-async fn sleep(query: Query<'_>) -> Result<Answer, String> {
+async fn sleep(query: Query<'_>) -> Result<Answer, BadRequest> {
     let seconds: f64 = query.number("seconds", Some(1.0))?;
     let length = Duration::try_from_secs_f64(seconds).map_err(|why| format!("seconds={seconds}: {why}"))?;
     tokio::time::sleep(length).await;
     Ok(text(format!("slept {seconds} s\n")))
 }
 
-fn exit(state: &State, query: Query) -> Result<Answer, String> {
+fn exit(state: &State, query: Query) -> Result<Answer, BadRequest> {
     let code = query.number("code", Some(0))?;
     state.end.send_replace(Some(Ending::Code(code)));
     Ok(text(format!("exiting with {code}\n")))
@@ -369,8 +383,8 @@ fn exit(state: &State, query: Query) -> Result<Answer, String> {
 
 /// Runs blocking work on another thread.
 async fn respond_blocking(
-    work: impl FnOnce() -> Result<String, String> + Send + 'static,
-) -> Result<Answer, String> {
+    work: impl FnOnce() -> Result<String, BadRequest> + Send + 'static,
+) -> Result<Answer, BadRequest> {
     tokio::task::spawn_blocking(work).await.map_err(|why| why.to_string())?.map(text)
 }
 
@@ -383,10 +397,12 @@ impl<'a> Query<'a> {
         self.0.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
     }
 
-    fn number<T: std::str::FromStr + Copy>(self, name: &str, default: Option<T>) -> Result<T, String> {
+    fn number<T: std::str::FromStr + Copy>(self, name: &str, default: Option<T>) -> Result<T, BadRequest> {
         match self.given(name) {
-            Some(value) => value.parse().map_err(|_| format!("{name}={value} is not a number that fits")),
-            None => default.ok_or_else(|| format!("{name}=N is missing")),
+            Some(value) => {
+                value.parse().map_err(|_| BadRequest(format!("{name}={value} is not a number that fits")))
+            }
+            None => default.ok_or_else(|| BadRequest(format!("{name}=N is missing"))),
         }
     }
 }

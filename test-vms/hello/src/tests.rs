@@ -42,7 +42,7 @@ async fn get(at: SocketAddr, path: &str) -> (u16, String) {
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
-fn args(given: &[&str]) -> Result<Args, String> {
+fn args(given: &[&str]) -> Result<Args, Box<dyn std::error::Error>> {
     Args::parse(given.iter().map(ToString::to_string), None)
 }
 
@@ -76,7 +76,7 @@ fn invalid_arguments_are_named() {
         (&["--port"], "\"--port\""),
         (&["--broken", "all"], "\"all\""),
     ] {
-        assert!(args(given).unwrap_err().contains(named), "{given:?}");
+        assert!(args(given).unwrap_err().to_string().contains(named), "{given:?}");
     }
 }
 
