@@ -1,7 +1,7 @@
 //! Parsers for amounts on the command line, in the same units as in a job file.
 
 /// Parses `4`, `0.5` or `500m`; the result is in thousandths of a CPU.
-pub(crate) fn cpu_milli(text: &str) -> Result<u64, String> {
+pub(crate) fn cpu_milli(text: &str) -> Result<u64, &'static str> {
     let milli = match text.strip_suffix('m') {
         Some(milli) => milli.parse().ok(),
         None => text
@@ -13,7 +13,7 @@ pub(crate) fn cpu_milli(text: &str) -> Result<u64, String> {
     // The kernel accepts no quota below a hundredth of a CPU.
     milli
         .filter(|milli| (10..=1_000_000).contains(milli))
-        .ok_or_else(|| "expected a number of CPUs such as 4, 0.5 or 500m, at least 10m".to_owned())
+        .ok_or("expected a number of CPUs such as 4, 0.5 or 500m, at least 10m")
 }
 
 /// Parses the number of hosts or racks.
@@ -22,7 +22,7 @@ pub(crate) fn count(text: &str) -> Result<u32, &'static str> {
 }
 
 /// Parses a size such as `64MiB`, `4GiB` or `1GB`.
-pub(crate) fn bytes(text: &str) -> Result<u64, String> {
+pub(crate) fn bytes(text: &str) -> Result<u64, &'static str> {
     const UNITS: [(&str, u64); 8] = [
         ("M", 1 << 20),
         ("G", 1 << 30),
@@ -40,9 +40,7 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)).map(|(_, size)| *size);
     let number = number.parse::<f64>().ok().filter(|number| number.is_finite());
     let bytes = number.zip(unit).map(|(number, unit)| (number * unit as f64) as u64);
-    bytes
-        .filter(|bytes| *bytes >= LEAST)
-        .ok_or_else(|| "expected a size such as 64MiB, 4GiB or 1GB, at least 16MiB".to_owned())
+    bytes.filter(|bytes| *bytes >= LEAST).ok_or("expected a size such as 64MiB, 4GiB or 1GB, at least 16MiB")
 }
 
 #[cfg(test)]

@@ -124,8 +124,8 @@ pub(crate) struct Overcommit {
 
 /// Parses `--horizon`. The range is limited because the estimator stores its history in fractions of the
 /// horizon.
-fn parse_horizon(text: &str) -> Result<Duration, String> {
+fn parse_horizon(text: &str) -> Result<Duration, &'static str> {
     let horizon = humantime::parse_duration(text).map_err(|_| "must be a duration such as 30m, 6h or 7d")?;
     let s = horizon.as_secs();
-    if (60..=366 * 86_400).contains(&s) { Ok(horizon) } else { Err("must be from 1m to 366d".into()) }
+    if (60..=366 * 86_400).contains(&s) { Ok(horizon) } else { Err("must be from 1m to 366d") }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    error::Error,
     fs::File,
     io::{self, Read},
     path::Path,
@@ -59,21 +60,23 @@ pub(crate) fn tasks(path: &Path) -> Result<Vec<Task>, Failure> {
             )?,
         };
         match fields.keys().next() {
-            Some(other) => Err(format!("tasks have no column `{other:.40}`; a resource is written res:NAME")),
+            Some(other) => {
+                Err(format!("tasks have no column `{other:.40}`; a resource is written res:NAME").into())
+            }
             None => Ok(Task { name, limit, band, priority }),
         }
     })
 }
 
-fn invalid_field(column: &str, text: &str, wanted: &str) -> String {
-    format!("{column:.40} is `{text:.40}`: must be {wanted}")
+fn invalid_field(column: &str, text: &str, wanted: &str) -> Box<dyn Error> {
+    format!("{column:.40} is `{text:.40}`: must be {wanted}").into()
 }
 
 /// Reads all rows, calling `make` with each row's name, resource amounts and remaining fields.
 fn read<T>(
     path: &Path,
     required: &[&str],
-    make: impl Fn(String, Resources, Fields<'_>) -> Result<T, String>,
+    make: impl Fn(String, Resources, Fields<'_>) -> Result<T, Box<dyn Error>>,
 ) -> Result<Vec<T>, Failure> {
     let invalid = |why: String| invalid(path, &why);
     let text = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_FILE_BYTES + 1)));
@@ -83,7 +86,8 @@ fn read<T>(
     }
     // Some programs write a byte order mark first.
     let mut lines = text.trim_start_matches('\u{feff}').lines();
-    let columns = header(lines.next().unwrap_or_default(), required).map_err(invalid)?;
+    let columns =
+        header(lines.next().unwrap_or_default(), required).map_err(|why| invalid(why.to_string()))?;
     let mut all = Vec::new();
     let mut errors = Vec::new();
     let mut names = BTreeSet::new();
@@ -108,27 +112,29 @@ fn read<T>(
     }
 }
 
-fn header<'a>(line: &'a str, required: &[&str]) -> Result<Vec<&'a str>, String> {
+fn header<'a>(line: &'a str, required: &[&str]) -> Result<Vec<&'a str>, Box<dyn Error>> {
     let columns: Vec<&str> = line.split(',').map(str::trim).take(MAX_COLUMNS + 1).collect();
     if columns.len() > MAX_COLUMNS {
-        return Err(format!("the header has more than {MAX_COLUMNS} columns"));
+        return Err(format!("the header has more than {MAX_COLUMNS} columns").into());
     }
     if let Some(missing) = AMOUNT_COLUMNS.iter().chain(required).find(|column| !columns.contains(column)) {
-        return Err(format!("the header lacks the column {missing}"));
+        return Err(format!("the header lacks the column {missing}").into());
     }
     let is_bad = |(at, column): &(usize, &&str)| {
         columns[..*at].contains(column) || matches!(column.strip_prefix("res:"), Some("" | CPU | MEMORY))
     };
     match columns.iter().enumerate().find(is_bad) {
-        Some((_, column)) => Err(format!("the column `{column:.40}` of the header needs a unique name")),
+        Some((_, column)) => {
+            Err(format!("the column `{column:.40}` of the header needs a unique name").into())
+        }
         None => Ok(columns),
     }
 }
 
-fn row<'a>(line: &'a str, columns: &[&'a str]) -> Result<(&'a str, Resources, Fields<'a>), String> {
+fn row<'a>(line: &'a str, columns: &[&'a str]) -> Result<(&'a str, Resources, Fields<'a>), Box<dyn Error>> {
     let found = line.split(',').count();
     if found != columns.len() {
-        return Err(format!("it has {found} columns, the header {}", columns.len()));
+        return Err(format!("it has {found} columns, the header {}", columns.len()).into());
     }
     let mut name = "";
     let mut amounts = Resources::default();
