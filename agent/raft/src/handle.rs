@@ -153,7 +153,7 @@ impl LedgerHandle {
     /// majority of voters. If the future is dropped, the entry may still be committed.
     pub async fn propose(&self, entry: &Entry) -> Result<Answer, ProposeError> {
         if let Err(refusal) = self.check_complete().and_then(|()| self.state().supports(entry)) {
-            return Ok(Answer::Refused(refusal));
+            return Ok(Answer::Refused(refusal.into()));
         }
         if let Some(stall) = self.file.stall() {
             return Err(stall.into());

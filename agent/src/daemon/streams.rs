@@ -275,7 +275,7 @@ async fn dispatch_occasional(from: NodeId, request: PeerRequest, stream: Stream,
 /// that still has them (PROTOCOL lost-commit).
 fn check_copy(streams: &Streams, copy: Option<NewerCopy>) -> Result<(), Refusal> {
     let is_news = copy.is_some_and(|copy| streams.cell.ledger.compare_copy(copy));
-    streams.cell.ledger.check_complete().map_err(Refusal::from).inspect_err(|refusal| {
+    streams.cell.ledger.check_complete().inspect_err(|refusal| {
         if is_news {
             tracing::error!("{refusal}");
             streams.journal.node("ledger_behind", refusal.to_string());

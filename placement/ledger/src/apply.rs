@@ -8,7 +8,7 @@ use model::{
 };
 
 use crate::{
-    Answer, Cell, Command, Completion, Entry, Ledger, Rejection,
+    Answer, Cell, Command, Completion, Entry, Ledger,
     answer::{CHANGED, UNCHANGED},
     context::{Context, FindParsed},
     jobs::summary::SHRINK_INTERVAL_MS,
@@ -39,7 +39,8 @@ impl Ledger {
         let level_before = self.level;
         let clock_before_ms = self.clock_ms;
         let removed_before = self.removed.len();
-        let answer = self.command(index, entry, parsed).unwrap_or_else(Answer::Refused);
+        let answer =
+            self.command(index, entry, parsed).unwrap_or_else(|refusal| Answer::Refused(refusal.into()));
         debug_assert_eq!(self.applied, index, "no command changes the applied index");
         debug_assert!(self.level >= level_before, "the ledger's level never goes down");
         debug_assert!(
@@ -54,7 +55,7 @@ impl Ledger {
     }
 
     /// Applies a command as the next entry. Use this only on a scratch copy of the ledger.
-    pub fn try_command(&mut self, at_ms: u64, command: Command) -> Result<Answer, Rejection> {
+    pub fn try_command(&mut self, at_ms: u64, command: Command) -> Result<Answer, Refusal> {
         self.try_parsed(at_ms, command, &|_| None)
     }
 
@@ -64,12 +65,12 @@ impl Ledger {
         at_ms: u64,
         command: Command,
         parsed: FindParsed<'_>,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         self.applied += 1;
         self.command(self.applied, &Entry::new(None, at_ms, command), parsed)
     }
 
-    fn command(&mut self, index: u64, entry: &Entry, parsed: FindParsed<'_>) -> Result<Answer, Rejection> {
+    fn command(&mut self, index: u64, entry: &Entry, parsed: FindParsed<'_>) -> Result<Answer, Refusal> {
         self.supports(entry)?;
         self.check_sealed(&entry.command)?;
         let by = entry.request.as_ref().map(|stamp| Principal(stamp.principal.name().into()));
@@ -78,7 +79,7 @@ impl Ledger {
             return self.create_cell(cell, name, *generation);
         }
         let Some(cell) = &self.cell else {
-            return Err(Refusal::invalid("the cell does not exist yet").into());
+            return Err(Refusal::invalid("the cell does not exist yet"));
         };
         let node = entry.request.as_ref().and_then(|stamp| stamp.node);
         let at = Context { index, cell: cell.generation, ms: entry.at_ms, by, node, part: 0, parsed };
@@ -111,13 +112,13 @@ impl Ledger {
         answer
     }
 
-    fn create_cell(&mut self, id: &CellId, name: &str, generation: u64) -> Result<Answer, Rejection> {
+    fn create_cell(&mut self, id: &CellId, name: &str, generation: u64) -> Result<Answer, Refusal> {
         let new = Cell { id: id.clone(), name: name.into(), generation };
         match &self.cell {
             Some(cell) if *cell == new => Ok(UNCHANGED),
             Some(cell) => {
                 let hint = "use another data directory for another cell";
-                Err(Refusal::conflict(format_args!("this is the cell {} already", cell.name), hint).into())
+                Err(Refusal::conflict(format_args!("this is the cell {} already", cell.name), hint))
             }
             None => {
                 self.cell = Some(new);
@@ -126,14 +127,14 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn activate(&mut self, at: &Context<'_>, node: NodeId) -> Result<Answer, Rejection> {
+    pub(crate) fn activate(&mut self, at: &Context<'_>, node: NodeId) -> Result<Answer, Refusal> {
         if !self.roster.contains_key(&node) {
             let message = format_args!("the node {node} is not in the roster: it cannot be the placer");
-            return Err(Refusal::new(ErrorCode::NotFound, message, None).into());
+            return Err(Refusal::new(ErrorCode::NotFound, message, None));
         }
         if self.is_worker(node) {
             let message = format_args!("the node {node} is a worker: it cannot be the placer");
-            return Err(Refusal::new(ErrorCode::Denied, message, None).into());
+            return Err(Refusal::new(ErrorCode::Denied, message, None));
         }
         self.activation = Activation { cell: at.cell, index: at.index };
         self.placer = Some(node);
@@ -158,14 +159,5 @@ impl Ledger {
             }
         }
         Answer::done(changed)
-    }
-}
-
-impl Rejection {
-    /// The only voter accepts no entries, because it has lost some that the node `name` still has.
-    pub fn lost_changes(name: String) -> Rejection {
-        let message = format_args!("the ledger of the only voter has lost changes that {name} still has");
-        Refusal::new(ErrorCode::Conflict, message, Some(&format!("run `covey cell recover` on {name}")))
-            .into()
     }
 }

@@ -16,7 +16,7 @@ use model::error::{ErrorCode, Refusal};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, Command, Entry, Ledger, Rejection, RequestStamp,
+    Answer, Command, Entry, Ledger, RequestStamp,
     answer::{CHANGED, UNCHANGED},
 };
 
@@ -61,7 +61,7 @@ impl Ledger {
     ///
     /// # Errors
     /// Returns `unsupported` if the cell's upgrade must be finished first.
-    pub fn supports(&self, entry: &Entry) -> Result<(), Rejection> {
+    pub fn supports(&self, entry: &Entry) -> Result<(), Refusal> {
         if entry.level <= self.level {
             return Ok(());
         }
@@ -70,7 +70,7 @@ impl Ledger {
             entry.level, self.level
         );
         let hint = "upgrade all nodes, then run: covey cell upgrade --finish";
-        Err(Refusal::new(ErrorCode::Unsupported, message, Some(hint)).into())
+        Err(Refusal::new(ErrorCode::Unsupported, message, Some(hint)))
     }
 
     pub(crate) fn raise_level(&mut self, level: u32) -> Answer {

@@ -688,7 +688,7 @@ fn level_of_jobs<'a>(jobs: impl Iterator<Item = &'a Submission>) -> u32 {
 
 impl Ledger {
     /// Passes a command to the function that executes it.
-    pub(crate) fn execute(&mut self, at: &Context<'_>, command: &Command) -> Result<Answer, Rejection> {
+    pub(crate) fn execute(&mut self, at: &Context<'_>, command: &Command) -> Result<Answer, Refusal> {
         match command {
             // The caller handles this command, because a `Context` needs a cell.
             Command::CreateCell { .. } => Ok(UNCHANGED),

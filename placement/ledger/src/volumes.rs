@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use self::mirrors::Mirror;
 use crate::{
-    Answer, JobRecord, Ledger, Rejection,
+    Answer, JobRecord, Ledger,
     answer::{CHANGED, UNCHANGED},
     context::Context,
     pairs,
@@ -325,7 +325,7 @@ impl Ledger {
         self.jobs.get(&key.job).is_some_and(should_run) && !self.mounted_volumes(key).is_empty()
     }
 
-    pub(crate) fn step_volumes(&mut self, at: &Context<'_>, step: &VolumeStep) -> Result<Answer, Rejection> {
+    pub(crate) fn step_volumes(&mut self, at: &Context<'_>, step: &VolumeStep) -> Result<Answer, Refusal> {
         match step {
             VolumeStep::Update(updates) => {
                 let applied = updates.iter().filter(|update| self.update_volumes(at, update)).count();
@@ -351,10 +351,9 @@ impl Ledger {
         }
     }
 
-    fn volume_record(&self, key: &VolumeKey) -> Result<VolumeRecord, Rejection> {
+    fn volume_record(&self, key: &VolumeKey) -> Result<VolumeRecord, Refusal> {
         let missing = || {
             Refusal::not_found(format_args!("{key} has no volumes"), "`covey volume ls` lists all volumes")
-                .into()
         };
         self.volumes.get(key).cloned().ok_or_else(missing)
     }
@@ -474,26 +473,26 @@ impl Ledger {
         at: &Context<'_>,
         from: &VolumeKey,
         to: &VolumeKey,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let record = self.volume_record(from)?;
         if from.job.owner != to.job.owner || !is_label(&to.job.name) {
-            return Err(Refusal::invalid(format_args!("{to} is not a task of {}", from.job.owner)).into());
+            return Err(Refusal::invalid(format_args!("{to} is not a task of {}", from.job.owner)));
         }
         // The jobs of a Compose file are called STACK-SERVICE.
         let stack = record.stack.clone().filter(|stack| to.job.name.starts_with(&format!("{stack}-")));
         // Services that share the volumes of a stack find them again, as long as the volumes stay in the stack.
         if let Some(user) = self.user_of_volumes(from).filter(|user| user == from || stack.is_none()) {
             let message = format_args!("{user} uses these volumes, and would start again with empty ones");
-            return Err(Refusal::conflict(message, &format!("stop it first: covey stop {user}")).into());
+            return Err(Refusal::conflict(message, &format!("stop it first: covey stop {user}")));
         }
         if self.volumes.get(to).is_some_and(|record| record.copy.node != VolumeCopy::NOT_RESTORED) {
             let hint = format!("set them aside first: covey stop {to} && covey volume start-empty {to}");
-            return Err(Refusal::conflict(format_args!("{to} has volumes already"), &hint).into());
+            return Err(Refusal::conflict(format_args!("{to} has volumes already"), &hint));
         }
         if let Some(node) = self.volumes.renaming_nodes(to).find(|node| *node == record.copy.node) {
             let message =
                 format_args!("{} has not set aside the earlier volumes of {to} yet", self.member_name(node));
-            return Err(Refusal::conflict(message, "repeat the command when that node is running").into());
+            return Err(Refusal::conflict(message, "repeat the command when that node is running"));
         }
         self.volumes.records.remove(from);
         let record = VolumeRecord { stack, set_aside_from: None, revision: at.index, ..record };

@@ -2,7 +2,7 @@
 //! corrupted or restored from a backup (PROTOCOL lost-commit). The voter then rejects new entries until the
 //! cell is recovered from that copy.
 
-use ledger::Rejection;
+use model::error::Refusal;
 
 use crate::{LedgerHandle, state::NewerCopy};
 
@@ -37,9 +37,10 @@ impl LedgerHandle {
     ///
     /// # Errors
     /// Returns `conflict`, naming the node on which to run the recovery.
-    pub fn check_complete(&self) -> Result<(), Rejection> {
+    pub fn check_complete(&self) -> Result<(), Refusal> {
         let Some(NewerCopy { node, .. }) = self.newer_copy() else { return Ok(()) };
         let name = self.state().member_name(node);
-        Err(Rejection::lost_changes(name))
+        let message = format!("the ledger of the only voter has lost changes that {name} still has");
+        Err(Refusal::conflict(message, &format!("run `covey cell recover` on {name}")))
     }
 }

@@ -12,7 +12,6 @@ use api::{
 };
 use host::clock;
 use ledger::{Command, Ledger, Release, Turn, UpgradeState as Stored, UpgradeStep};
-use model::error::Refusal;
 
 use crate::request::{
     connection::{Decided, Incoming, Out, Stopped},
@@ -52,7 +51,7 @@ pub(crate) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided<Upgr
     let (command, kind, text) = match call {
         // Repeating the command attaches to the running upgrade.
         UpgradeCall::Plan(release) if ledger.running_upgrade().is_some() => {
-            ledger.check_release(release).map_err(Refusal::from)?;
+            ledger.check_release(release)?;
             return Ok(status(&ledger));
         }
         UpgradeCall::Plan(release) => {

@@ -204,7 +204,7 @@ pub(crate) fn list<T>(seen: &Seen, coverage: Coverage, items: Vec<T>) -> List<T>
 
 pub(crate) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal {
     let Some(record) = ledger.jobs.get(job) else { return Refusal::no_job(job) };
-    if let Err(refusal) = record.check_has_tasks(job).map_err(Refusal::from) {
+    if let Err(refusal) = record.check_has_tasks(job) {
         return Refusal { code: ErrorCode::NotFound, ..refusal };
     }
     let why = match record.stopped {

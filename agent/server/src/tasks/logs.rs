@@ -81,10 +81,7 @@ pub(crate) async fn logs(
             }
             None if !follow => {
                 let record = cx.ledger().jobs.get(about.job).cloned();
-                record
-                    .as_ref()
-                    .map_or(Ok(()), |job| job.check_has_tasks(about.job))
-                    .map_err(Refusal::from)?;
+                record.as_ref().map_or(Ok(()), |job| job.check_has_tasks(about.job))?;
                 return Err(no_run(&about, &found, record.map_or(0, |job| job.count())).into());
             }
             _ => {}

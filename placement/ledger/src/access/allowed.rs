@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use model::{error::Refusal, ids::JobKey, job::document::StoredJob, util::text::nearest};
 use serde_json::Value;
 
-use crate::{Ledger, ROOT, Rejection};
+use crate::{Ledger, ROOT};
 
 impl Ledger {
     /// Rejects a submission that adds an unknown owner to `allow`. The owners that a job already allows are not
     /// checked, so that removing a user does not block its updates.
-    pub(crate) fn check_allowed(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+    pub(crate) fn check_allowed(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
         let mut cached = None;
         for &(job, document) in jobs {
             let before =
@@ -28,8 +28,7 @@ impl Ledger {
                     return Err(Refusal::invalid(format_args!(
                         "job {job} allows `{owner}`, but this cell has no such owner"
                     ))
-                    .with_hint(&hint)
-                    .into());
+                    .with_hint(&hint));
                 }
             }
         }

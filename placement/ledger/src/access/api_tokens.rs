@@ -15,7 +15,7 @@ use super::{
     grants::{ADMIN_JOBS, BAND, JOBS, MAX_RIGHTS, READ_JOBS, covered, is_right},
     principals::NewToken,
 };
-use crate::{Answer, Ledger, Rejection, Role, TokenRecord, context::Context, wording::excerpt};
+use crate::{Answer, Ledger, Role, TokenRecord, context::Context, wording::excerpt};
 
 /// The length of a token's id, as `covey cell token ls` shows it.
 const ID_DIGITS: usize = 12;
@@ -48,24 +48,22 @@ impl Ledger {
         hash: &str,
         token: &ApiToken,
         ttl_ms: u64,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         // Nodes still accept the old key, whose thief could forge a certificate for the new token.
         if self.running_rotation().is_some() {
             return Err(Refusal::conflict(
                 "the cell is rotating its authority",
                 "create the API token when the rotation has finished",
-            )
-            .into());
+            ));
         }
         let mut names = [&token.name, &token.owner].into_iter().chain(&token.stack);
         if let Some(name) = names.find(|name| !is_label(name)) {
             let name = excerpt(name);
             return Err(Refusal::invalid(format!("`{name}` is not a valid name"))
-                .with_hint("a lower-case letter, then lower-case letters, digits or `-`, at most 63")
-                .into());
+                .with_hint("a lower-case letter, then lower-case letters, digits or `-`, at most 63"));
         }
         if self.removed_users.contains(&Principal(token.owner.clone())) {
-            return Err(unknown_user(&token.owner).into());
+            return Err(unknown_user(&token.owner));
         }
         self.check_token_rights(token)?;
         // Without a name and without uses, the record admits neither a user nor a node.
@@ -78,21 +76,20 @@ impl Ledger {
         Ok(answer)
     }
 
-    fn check_token_rights(&self, token: &ApiToken) -> Result<(), Rejection> {
+    fn check_token_rights(&self, token: &ApiToken) -> Result<(), Refusal> {
         if token.rights.len() > MAX_RIGHTS {
-            return Err(too_many_rights().into());
+            return Err(too_many_rights());
         }
         for right in &token.rights {
             if !is_right(right) {
-                return Err(unknown_right(&excerpt(right)).into());
+                return Err(unknown_right(&excerpt(right)));
             }
             if right.starts_with(JOBS) || right == ADMIN_JOBS || right == READ_JOBS {
                 let right = excerpt(right);
                 return Err(Refusal::invalid(format!(
                     "an API token acts for one owner, so it cannot have `{right}`"
                 ))
-                .with_hint("create a token for each owner with --owner")
-                .into());
+                .with_hint("create a token for each owner with --owner"));
             }
             if !self.owner_passes_on(&token.owner, right) {
                 let owner = token.owner.clone();
@@ -100,8 +97,7 @@ impl Ledger {
                 return Err(Refusal::conflict(
                     format!("the token cannot have `{right}`, because its owner `{owner}` lacks that right"),
                     &format!("grant it first: covey user grant {owner} {right}"),
-                )
-                .into());
+                ));
             }
         }
         Ok(())

@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, JobRecord, Ledger, Rejection,
+    Answer, JobRecord, Ledger,
     jobs::share::{RECORD_BYTES, Share},
     wording::excerpt,
 };
@@ -75,7 +75,7 @@ impl Ledger {
     }
 
     /// Refuses a share that has grown beyond its bounds.
-    pub(crate) fn check_bounds(&mut self, owner: &str, was: Share) -> Result<(), Rejection> {
+    pub(crate) fn check_bounds(&mut self, owner: &str, was: Share) -> Result<(), Refusal> {
         let index = self.update_index().owner(owner);
         let now = index.share(self.roster.len());
         let most = self.bounds_of(owner);
@@ -102,17 +102,17 @@ impl Ledger {
         } else {
             return Ok(());
         };
-        Err(reason.into())
+        Err(reason)
     }
 
-    pub(crate) fn set_bounds(&mut self, owner: &str, new: NewBounds) -> Result<Answer, Rejection> {
+    pub(crate) fn set_bounds(&mut self, owner: &str, new: NewBounds) -> Result<Answer, Refusal> {
         check_owner(owner)?;
         let old_ceilings = self.ceilings.get(owner).copied().unwrap_or_default();
         let kept = new.reset.map_or(old_ceilings, |name| old_ceilings.without(name));
         let ceilings = new.ceilings.or(kept);
         let changes_ceilings = ceilings != old_ceilings;
         if changes_ceilings && self.ceilings.len() >= MAX_OWNERS && !self.ceilings.contains_key(owner) {
-            return Err(too_many_owners().into());
+            return Err(too_many_owners());
         }
         let old = self.bounds_of(owner);
         let new = Share {
@@ -125,7 +125,7 @@ impl Ledger {
         } else if self.bounds.len() < MAX_OWNERS || self.bounds.contains_key(owner) {
             self.bounds.insert(owner.into(), new);
         } else {
-            return Err(too_many_owners().into());
+            return Err(too_many_owners());
         }
         if ceilings == Ceilings::default() {
             self.ceilings.remove(owner);
@@ -137,12 +137,10 @@ impl Ledger {
 }
 
 /// Rejects an invalid owner name.
-pub(crate) fn check_owner(owner: &str) -> Result<(), Rejection> {
+pub(crate) fn check_owner(owner: &str) -> Result<(), Refusal> {
     match name::is_label(owner) {
         true => Ok(()),
-        false => {
-            Err(Refusal::invalid(format_args!("`{}` cannot own jobs", excerpt(owner).escape_debug())).into())
-        }
+        false => Err(Refusal::invalid(format_args!("`{}` cannot own jobs", excerpt(owner).escape_debug()))),
     }
 }
 

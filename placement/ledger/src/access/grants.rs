@@ -12,7 +12,7 @@ use model::{
     },
 };
 
-use crate::{Answer, Ledger, Rejection, Role, answer::store, wording::excerpt};
+use crate::{Answer, Ledger, Role, answer::store, wording::excerpt};
 
 /// Maximum number of rights of a principal.
 pub const MAX_RIGHTS: usize = 200;
@@ -192,18 +192,18 @@ impl Ledger {
         principal: &Principal,
         give: &BTreeSet<String>,
         take: &BTreeSet<String>,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         if let Some(bad) = give.iter().find(|right| !is_right(right)) {
-            return Err(unknown_right(&excerpt(bad)).into());
+            return Err(unknown_right(&excerpt(bad)));
         }
         let Some(record) = self.principals.get_mut(principal) else {
-            return Err(unknown_user(&excerpt(&principal.0)).into());
+            return Err(unknown_user(&excerpt(&principal.0)));
         };
         let mut rights = record.grants.clone();
         rights.retain(|right| !take.contains(right));
         rights.extend(give.iter().cloned());
         if rights.len() > MAX_RIGHTS {
-            return Err(too_many_rights().into());
+            return Err(too_many_rights());
         }
         Ok(store(&mut record.grants, rights))
     }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::owner_ids::new_owner_id;
 use crate::{
-    Access, Answer, ApiToken, Ledger, Rejection, UnknownFields,
+    Access, Answer, ApiToken, Ledger, UnknownFields,
     answer::{CHANGED, UNCHANGED},
     context::Context,
     level::LEVEL_2_1,
@@ -130,21 +130,19 @@ pub(crate) struct NewToken<'a> {
 
 impl Ledger {
     /// Creates a token. If there are too many, expired ones are deleted, then used-up ones.
-    pub(crate) fn token(&mut self, at: &Context<'_>, new: &NewToken<'_>) -> Result<Answer, Rejection> {
+    pub(crate) fn token(&mut self, at: &Context<'_>, new: &NewToken<'_>) -> Result<Answer, Refusal> {
         if !is_hash(new.hash) {
-            return Err(
-                Refusal::invalid("a token is stored as the SHA-256 of its secret, in 64 hex digits").into()
-            );
+            return Err(Refusal::invalid("a token is stored as the SHA-256 of its secret, in 64 hex digits"));
         }
         match (new.role, new.name) {
             (Role::Node | Role::Worker, None) => {}
             (Role::Node | Role::Worker, Some(_)) => {
                 let hint = "leave out --name: a node sets its own name when it joins";
-                return Err(Refusal::invalid("a token for nodes has no name").with_hint(hint).into());
+                return Err(Refusal::invalid("a token for nodes has no name").with_hint(hint));
             }
             (role, None) => {
                 let message = format_args!("a token of role {role} needs a name");
-                return Err(Refusal::invalid(message).with_hint("covey user add NAME").into());
+                return Err(Refusal::invalid(message).with_hint("covey user add NAME"));
             }
             (role, Some(name)) => {
                 self.check_principal(name, role)?;
@@ -155,11 +153,10 @@ impl Ledger {
             return Err(Refusal::invalid(format_args!(
                 "a token has 1 to {MAX_TOKEN_USES} uses, not {}",
                 new.uses
-            ))
-            .into());
+            )));
         }
         if !(1..=MAX_TOKEN_TTL_MS).contains(&new.ttl_ms) {
-            return Err(Refusal::invalid("a token's lifetime must be from 1 ms to a year").into());
+            return Err(Refusal::invalid("a token's lifetime must be from 1 ms to a year"));
         }
         let record = TokenRecord {
             role: new.role,
@@ -177,7 +174,7 @@ impl Ledger {
         match self.tokens.get(new.hash) {
             Some(known) if *known == record => return Ok(UNCHANGED),
             Some(_) => {
-                return Err(Refusal::conflict("this token already exists", "generate another secret").into());
+                return Err(Refusal::conflict("this token already exists", "generate another secret"));
             }
             None => {}
         }
@@ -191,7 +188,7 @@ impl Ledger {
         if self.tokens.len() >= MAX_TOKENS {
             let hint = "one token may have many uses: covey cell token --uses N";
             let message = format_args!("{MAX_TOKENS} tokens are unused, which is the maximum");
-            return Err(Refusal::conflict(message, hint).into());
+            return Err(Refusal::conflict(message, hint));
         }
         if let Some(name) = new.name {
             self.reissue_name(at, name);
@@ -208,22 +205,20 @@ impl Ledger {
         name: &str,
         addr: Option<&str>,
         token_hash: &str,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let who = node.to_string();
         let role = self.usable_token(at, token_hash, &who, false)?.role;
         let known = self.roster.get(&node);
         // A worker must not rename itself, because jobs can select nodes by name.
         if let Some(known) = known.filter(|it| it.worker.is_some() && it.name != name) {
             let message = format_args!("this machine has joined as the worker `{}`", known.name);
-            return Err(Refusal::conflict(message, "a worker keeps its name: give it with --name").into());
+            return Err(Refusal::conflict(message, "a worker keeps its name: give it with --name"));
         }
         // Otherwise, the disk of a full node that missed a rotation could rejoin with only a less trusted
         // worker token.
         if let Some(known) = known.filter(|it| role == Role::Worker && it.worker.is_none()) {
             let message = format_args!("the token is for workers, and `{}` is a full node", known.name);
-            return Err(
-                Refusal::denied(message, "create a token with `covey cell token`, without --role").into()
-            );
+            return Err(Refusal::denied(message, "create a token with `covey cell token`, without --role"));
         }
         // A worker remains a worker, whatever token it presents later.
         let is_new_worker = role == Role::Worker && known.is_none();
@@ -240,16 +235,9 @@ impl Ledger {
     }
 
     /// Logs in the holder of the key with this hash (64 hex digits) as the principal of the token.
-    pub(crate) fn login(
-        &mut self,
-        at: &Context<'_>,
-        key: &str,
-        token_hash: &str,
-    ) -> Result<Answer, Rejection> {
+    pub(crate) fn login(&mut self, at: &Context<'_>, key: &str, token_hash: &str) -> Result<Answer, Refusal> {
         if !is_hash(key) {
-            return Err(
-                Refusal::invalid("a login needs the SHA-256 of its public key, in 64 hex digits").into()
-            );
+            return Err(Refusal::invalid("a login needs the SHA-256 of its public key, in 64 hex digits"));
         }
         let token = self.usable_token(at, token_hash, key, true)?;
         let role = token.role;
@@ -259,9 +247,7 @@ impl Ledger {
         let principal = Principal(name);
         let is_new = !self.principals.contains_key(&principal);
         if is_new && self.principals.len() >= MAX_PRINCIPALS {
-            return Err(
-                Refusal::invalid(format_args!("a cell can have at most {MAX_PRINCIPALS} users")).into()
-            );
+            return Err(Refusal::invalid(format_args!("a cell can have at most {MAX_PRINCIPALS} users")));
         }
         let mut changed = self.count_use(token_hash, key.into()) || is_new;
         // A user who takes over a running team keeps access to its backups.
@@ -287,25 +273,24 @@ impl Ledger {
         hash: &str,
         who: &str,
         login: bool,
-    ) -> Result<&TokenRecord, Rejection> {
+    ) -> Result<&TokenRecord, Refusal> {
         let Some(token) = self.tokens.get(hash) else {
-            return Err(Refusal::denied("the cell does not know this token", new_token_hint(login)).into());
+            return Err(Refusal::denied("the cell does not know this token", new_token_hint(login)));
         };
         if token.is_for_metrics {
-            return Err(Refusal::denied("the token may only read metrics", new_token_hint(login)).into());
+            return Err(Refusal::denied("the token may only read metrics", new_token_hint(login)));
         }
         match (login, token.role) {
             (false, Role::Node | Role::Worker) | (true, Role::User | Role::Admin) => {}
             (false, role) => {
                 let message = format_args!("the token is for `covey login` (role {role}), not for a node");
-                return Err(Refusal::denied(message, new_token_hint(false)).into());
+                return Err(Refusal::denied(message, new_token_hint(false)));
             }
             (true, Role::Node | Role::Worker) => {
                 return Err(Refusal::denied(
                     "the token is for nodes, not for `covey login`",
                     new_token_hint(true),
-                )
-                .into());
+                ));
             }
         }
         if token.used_by.contains(who) {
@@ -315,9 +300,7 @@ impl Ledger {
             // A client retries a login if the response was lost. The retry must not undo `user rm --login` or
             // renew a certificate indefinitely.
             if !self.has_login(&Principal(token.name.clone().unwrap_or_default()), who) {
-                return Err(
-                    Refusal::denied("the login with this token was ended", new_token_hint(true)).into()
-                );
+                return Err(Refusal::denied("the login with this token was ended", new_token_hint(true)));
             }
             if at.ms < token.expires_ms {
                 return Ok(token);
@@ -325,15 +308,13 @@ impl Ledger {
         }
         if token.expires_ms <= at.ms {
             let ago = ago((at.ms - token.expires_ms) / 1000);
-            return Err(
-                Refusal::denied(format_args!("the token expired {ago}"), new_token_hint(login)).into()
-            );
+            return Err(Refusal::denied(format_args!("the token expired {ago}"), new_token_hint(login)));
         }
         if token.is_used_up() {
             let uses = token.uses;
             let many = if uses == 1 { "" } else { "s" };
             let message = format_args!("the token is used up: it was for {uses} use{many}");
-            return Err(Refusal::denied(message, new_token_hint(login)).into());
+            return Err(Refusal::denied(message, new_token_hint(login)));
         }
         Ok(token)
     }
@@ -344,22 +325,22 @@ impl Ledger {
     }
 
     /// Checks that a principal of this name and role exists or may be created.
-    pub(crate) fn check_principal(&self, name: &str, role: Role) -> Result<(), Rejection> {
+    pub(crate) fn check_principal(&self, name: &str, role: Role) -> Result<(), Refusal> {
         if !name::is_label(name) {
             let name = excerpt(name);
             let message = format_args!("`{name}` cannot be the name of a user");
             let hint = "a lower-case letter, then lower-case letters, digits or `-`, at most 63";
-            return Err(Refusal::invalid(message).with_hint(hint).into());
+            return Err(Refusal::invalid(message).with_hint(hint));
         }
         if name == ROOT {
             let message = format_args!("`{ROOT}` is reserved for root on a node's own socket");
-            return Err(Refusal::conflict(message, "choose another name").into());
+            return Err(Refusal::conflict(message, "choose another name"));
         }
         match self.principals.get(&Principal(name.into())) {
             Some(known) if known.role != role => {
                 let name = excerpt(name);
                 let message = format_args!("`{name}` has the role {} already", known.role);
-                Err(Refusal::conflict(message, "choose another name for the other role").into())
+                Err(Refusal::conflict(message, "choose another name for the other role"))
             }
             _ => Ok(()),
         }

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{bounds::check_owner, volume_sizes::volume_sizes};
 use crate::{
-    Answer, JobRecord, Ledger, Rejection, UnknownFields,
+    Answer, JobRecord, Ledger, UnknownFields,
     answer::{CHANGED, UNCHANGED},
     context::Context,
     wording::excerpt,
@@ -188,8 +188,8 @@ impl Ledger {
     pub(crate) fn within_quota(
         &mut self,
         jobs: &[&JobKey],
-        change: impl FnOnce(&mut Ledger) -> Result<Answer, Rejection>,
-    ) -> Result<Answer, Rejection> {
+        change: impl FnOnce(&mut Ledger) -> Result<Answer, Refusal>,
+    ) -> Result<Answer, Refusal> {
         let owners: BTreeSet<&String> = jobs.iter().map(|job| &job.owner).collect();
         self.update_index();
         let before: Vec<_> = owners
@@ -247,7 +247,7 @@ impl Ledger {
     /// Checks the quota for one owner's jobs, given their records after a rollback. A quota that was set,
     /// reduced or expired since the version was submitted does not block the rollback. However, an owner
     /// cannot free quota, spend it on another job, and then reclaim it by rolling back.
-    pub(crate) fn check_rollback(&self, jobs: &[(&JobKey, &JobRecord)]) -> Result<(), Rejection> {
+    pub(crate) fn check_rollback(&self, jobs: &[(&JobKey, &JobRecord)]) -> Result<(), Refusal> {
         let Some((job, _)) = jobs.first() else { return Ok(()) };
         if !self.quotas.contains_key(&job.owner) {
             return Ok(());
@@ -274,7 +274,7 @@ impl Ledger {
         before: &BTreeMap<Band, Resources>,
         after: &BTreeMap<Band, Resources>,
         back_to_ms: Option<u64>,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Refusal> {
         let none = Resources::default();
         for (band, quota) in self.quotas.get(owner).into_iter().flatten() {
             let before = before.get(band).unwrap_or(&none);
@@ -319,7 +319,7 @@ impl Ledger {
                         "a task without a limit counts as {initial} until it has been measured, so a lower limit may fit; or {hint}"
                     );
                 }
-                return Err(Refusal::over_quota(message, &hint).into());
+                return Err(Refusal::over_quota(message, &hint));
             }
         }
         Ok(())
@@ -333,34 +333,29 @@ impl Ledger {
         owner: &str,
         band: Band,
         new: &NewQuota,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         check_owner(owner)?;
         if band == Band::Free && new.limits.0.keys().any(|name| [CPU, MEMORY].contains(&name.as_str())) {
             let hint = "free tasks use only spare capacity; their quota can limit `disk` and other resources";
-            return Err(Refusal::invalid("the band free needs no quota for CPU and memory")
-                .with_hint(hint)
-                .into());
+            return Err(Refusal::invalid("the band free needs no quota for CPU and memory").with_hint(hint));
         }
         if new.limits.is_empty() || new.limits.0.len() > MAX_RESOURCES {
             let message = format_args!("a quota must name 1 to {MAX_RESOURCES} resources");
-            return Err(Refusal::invalid(message).with_hint("for instance cpu=20 memory=64GiB").into());
+            return Err(Refusal::invalid(message).with_hint("for instance cpu=20 memory=64GiB"));
         }
         if new.until_ms.is_some_and(|until| until <= self.clock_ms) {
-            return Err(Refusal::invalid("this quota would end in the past").into());
+            return Err(Refusal::invalid("this quota would end in the past"));
         }
         if self.quotas.len() >= MAX_QUOTAS && !self.quotas.contains_key(owner) {
             return Err(Refusal::invalid(format_args!(
                 "a cell can have at most {MAX_QUOTAS} owners with quota"
-            ))
-            .into());
+            )));
         }
         let is_unknown =
             |name: &&String| ![CPU, MEMORY, DISK].contains(&name.as_str()) && new.capacity.get(name) == 0;
         if let Some(name) = new.limits.0.keys().find(is_unknown).filter(|_| !new.force) {
             let message = format!("no node has the resource `{}`", excerpt(name).escape_debug());
-            return Err(Refusal::invalid(message)
-                .with_hint("write cpu, memory or disk; or add --force")
-                .into());
+            return Err(Refusal::invalid(message).with_hint("write cpu, memory or disk; or add --force"));
         }
         let short = band.is_prod().then(|| self.promised_without(owner, band)).and_then(|mut promised| {
             promised.add(&new.limits);
@@ -377,7 +372,7 @@ impl Ledger {
                 format_amount(name, *capacity)
             );
             let hint = "set a smaller quota, or use --force: then jobs within their quota may have to wait";
-            return Err(Refusal::conflict(message, hint).into());
+            return Err(Refusal::conflict(message, hint));
         }
         let mut quota = Quota {
             earlier: None,
@@ -400,11 +395,11 @@ impl Ledger {
         Ok(CHANGED)
     }
 
-    pub(crate) fn remove_quota(&mut self, owner: &str, band: Band) -> Result<Answer, Rejection> {
+    pub(crate) fn remove_quota(&mut self, owner: &str, band: Band) -> Result<Answer, Refusal> {
         let bands = self.quotas.get_mut(owner);
         if bands.and_then(|bands| bands.remove(&band)).is_none() {
             let message = format!("`{}` has no {band} quota", excerpt(owner).escape_debug());
-            return Err(Refusal::not_found(message, "`covey user quota ls` lists them").into());
+            return Err(Refusal::not_found(message, "`covey user quota ls` lists them"));
         }
         self.quotas.retain(|_, bands| !bands.is_empty());
         Ok(CHANGED)

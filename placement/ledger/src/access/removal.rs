@@ -8,7 +8,7 @@ use model::{
 };
 
 use crate::{
-    Answer, Ledger, Rejection,
+    Answer, Ledger,
     answer::{CHANGED, UNCHANGED},
     context::Context,
     wording::excerpt,
@@ -16,7 +16,7 @@ use crate::{
 
 impl Ledger {
     /// Revokes the login whose key hash starts with `id`. The last login ends only when the user is removed.
-    fn remove_login(&mut self, principal: &Principal, id: &str) -> Result<Answer, Rejection> {
+    fn remove_login(&mut self, principal: &Principal, id: &str) -> Result<Answer, Refusal> {
         let who = &principal.0;
         let logins = &mut self.principals.get_mut(principal).ok_or_else(|| no_user(principal))?.logins;
         let mut named = (0..logins.len()).filter(|at| !id.is_empty() && logins[*at].key.starts_with(id));
@@ -28,12 +28,12 @@ impl Ledger {
             (Some(_), None) => {
                 let who = excerpt(who);
                 let hint = format!("`covey user rm {who}` ends the access of the user");
-                Err(Refusal::conflict(format_args!("this is the only login of `{who}`"), &hint).into())
+                Err(Refusal::conflict(format_args!("this is the only login of `{who}`"), &hint))
             }
             (found, _) => {
                 let number = if found.is_some() { "several logins begin" } else { "no login begins" };
                 let message = format!("{number} with `{}`", excerpt(id).escape_debug());
-                Err(Refusal::not_found(message, "`covey user ls` lists them").into())
+                Err(Refusal::not_found(message, "`covey user ls` lists them"))
             }
         }
     }
@@ -44,7 +44,7 @@ impl Ledger {
         at: &Context<'_>,
         name: &Principal,
         login: Option<&str>,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         if login.is_none() && self.teams.contains_key(&name.0) && !self.is_name_of_user(&name.0) {
             return self.remove_team(at, &name.0);
         }
@@ -57,7 +57,7 @@ impl Ledger {
         &mut self,
         principal: &Principal,
         login: Option<&str>,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         if let Some(id) = login {
             return self.remove_login(principal, id);
         }
@@ -72,7 +72,7 @@ impl Ledger {
 
     /// Rejects the name of a removed user or a former team while anything refers to it, because a new user would
     /// inherit that.
-    pub(crate) fn check_removed(&self, name: &str) -> Result<(), Rejection> {
+    pub(crate) fn check_removed(&self, name: &str) -> Result<(), Refusal> {
         if !self.is_former_owner(name) {
             return Ok(());
         }
@@ -81,7 +81,7 @@ impl Ledger {
             let message =
                 format_args!("the user `{name}` was removed, and their jobs still run: the name is taken");
             let hint = format!("`covey ps` lists them; stop them first: covey stop {name}/JOB");
-            return Err(Refusal::conflict(message, &hint).into());
+            return Err(Refusal::conflict(message, &hint));
         }
         self.check_nothing_remains(name)?;
         if self.teams.contains_key(name) && self.has_teammates(name) {
@@ -90,13 +90,12 @@ impl Ledger {
             return Err(Refusal::conflict(
                 message,
                 &format!("choose another name, or first: covey user rm {name}"),
-            )
-            .into());
+            ));
         }
         Ok(())
     }
 
-    pub(super) fn check_nothing_remains(&self, name: &str) -> Result<(), Rejection> {
+    pub(super) fn check_nothing_remains(&self, name: &str) -> Result<(), Refusal> {
         if let Some(remains) = self.remains(name) {
             let name = excerpt(name);
             let (what, command) = match remains {
@@ -112,22 +111,19 @@ impl Ledger {
                 }
             };
             let message = format_args!("the former owner `{name}` still has {what}: the name is taken");
-            return Err(
-                Refusal::conflict(message, &format!("choose another name, or first: {command}")).into()
-            );
+            return Err(Refusal::conflict(message, &format!("choose another name, or first: {command}")));
         }
         Ok(())
     }
 
-    pub(crate) fn remove_token(&mut self, hash: &str) -> Result<Answer, Rejection> {
+    pub(crate) fn remove_token(&mut self, hash: &str) -> Result<Answer, Refusal> {
         match self.tokens.remove(hash) {
             Some(_) => Ok(CHANGED),
             None if !self.nodes_of_token(hash).is_empty() => Ok(UNCHANGED),
             None => Err(Refusal::not_found(
                 "there is no such token",
                 "give the token's ID from `covey cell token ls`, not its name; expired tokens are deleted",
-            )
-            .into()),
+            )),
         }
     }
 
@@ -158,9 +154,9 @@ impl Ledger {
     }
 }
 
-fn no_user(principal: &Principal) -> Rejection {
+fn no_user(principal: &Principal) -> Refusal {
     let message = format!("this cell has no user `{}`", excerpt(&principal.0).escape_debug());
-    Refusal::not_found(message, "`covey user ls` lists them").into()
+    Refusal::not_found(message, "`covey user ls` lists them")
 }
 
 /// Something of a former owner that keeps their name from being reused.

@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{grants::JOBS, owner_ids::new_owner_id};
-use crate::{Answer, Ledger, Rejection, answer::CHANGED, context::Context, wording::excerpt};
+use crate::{Answer, Ledger, answer::CHANGED, context::Context, wording::excerpt};
 
 /// Maximum number of teams in a cell.
 const MAX_TEAMS: usize = 10_000;
@@ -51,10 +51,10 @@ impl Ledger {
         owners
     }
 
-    pub(crate) fn check_room_for_team(&self, owner: &str) -> Result<(), Rejection> {
+    pub(crate) fn check_room_for_team(&self, owner: &str) -> Result<(), Refusal> {
         if self.teams.len() >= MAX_TEAMS && self.is_new_team(owner) {
             let message = format!("a cell can have at most {MAX_TEAMS} teams");
-            return Err(Refusal::conflict(message, "remove an unused team: covey user rm TEAM").into());
+            return Err(Refusal::conflict(message, "remove an unused team: covey user rm TEAM"));
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ impl Ledger {
         principal: &Principal,
         give: &BTreeSet<String>,
         take: &BTreeSet<String>,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let mut reused_names = Vec::new();
         for name in self.idle_owners(give) {
             if self.removed_users.contains(&Principal(name.into())) {
@@ -103,7 +103,7 @@ impl Ledger {
                 let hint = format!(
                     "to start a new team, first: covey user rm {name}; to continue this one: covey run FILE --owner {name}"
                 );
-                return Err(Refusal::conflict(message, &hint).into());
+                return Err(Refusal::conflict(message, &hint));
             }
         }
         let before = self.principals.get(principal).map(|user| user.grants.clone()).unwrap_or_default();
@@ -127,11 +127,11 @@ impl Ledger {
     }
 
     /// Ends a team that owns nothing any more. The next owner of its name gets another id.
-    pub(super) fn remove_team(&mut self, at: &Context<'_>, name: &str) -> Result<Answer, Rejection> {
+    pub(super) fn remove_team(&mut self, at: &Context<'_>, name: &str) -> Result<Answer, Refusal> {
         if self.has_live_jobs(name) {
             let name = excerpt(name);
             let message = format!("cannot remove the team `{name}`: it has running jobs");
-            return Err(Refusal::conflict(message, &format!("stop them first: covey stop {name}/JOB")).into());
+            return Err(Refusal::conflict(message, &format!("stop them first: covey stop {name}/JOB")));
         }
         self.check_nothing_remains(name)?;
         self.reissue_name(at, name);

@@ -10,7 +10,7 @@ use model::{
 use serde_json::Value;
 
 use super::bounds::over_bounds;
-use crate::{JobRecord, Ledger, Rejection};
+use crate::{JobRecord, Ledger};
 
 /// Returns the size of each named volume that has one, as all mirrored volumes do. A task may mount a volume
 /// more than once.
@@ -25,7 +25,7 @@ pub(super) fn volume_sizes(task: &Template) -> BTreeMap<&str, u64> {
 impl Ledger {
     /// Rejects a size above the disk ceiling that an admin has set. Only the nodes know the default ceiling.
     /// A size that the job already has is accepted, so that lowering the ceiling does not block updates.
-    fn check_disk_ceiling(&self, job: &JobKey, document: &Value) -> Result<(), Rejection> {
+    fn check_disk_ceiling(&self, job: &JobKey, document: &Value) -> Result<(), Refusal> {
         let Some(most) = self.node_ceilings(&job.owner).and_then(|ceilings| ceilings.disk_bytes) else {
             return Ok(());
         };
@@ -44,7 +44,7 @@ impl Ledger {
                     return Err(Refusal::invalid(format_args!(
                     "the mirrored volumes of {job} need {size}, but `{owner}` may use only {most} on each node"
                 ))
-                .with_hint("give each named volume a smaller `size`, or ask an admin to raise the limit").into());
+                .with_hint("give each named volume a smaller `size`, or ask an admin to raise the limit"));
                 }
             }
             for (name, size) in volume_sizes(task).into_iter().filter(|(_, size)| *size > most) {
@@ -58,9 +58,7 @@ impl Ledger {
                     let message = format!(
                         "the volume `{name}` of {job} needs {size}, but `{owner}` may use only {most} on each node"
                     );
-                    return Err(
-                        over_bounds(owner, &message, "choose a smaller `size`", "node-disk=SIZE").into()
-                    );
+                    return Err(over_bounds(owner, &message, "choose a smaller `size`", "node-disk=SIZE"));
                 }
             }
         }
@@ -69,7 +67,7 @@ impl Ledger {
 
     /// Rejects a submission that raises the size of a volume above the owner's ceiling. Also rejects a lower size,
     /// because the volume's data might no longer fit.
-    pub(crate) fn check_volume_sizes(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+    pub(crate) fn check_volume_sizes(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
         for &(job, document) in jobs {
             self.check_disk_ceiling(job, document)?;
             let Some(Ok(old)) = self.jobs.get(job).map(|record| record.job()) else { continue };
@@ -97,8 +95,7 @@ impl Ledger {
                         .with_hint(
                             "keep its `size`, or copy the data into a smaller volume with another name; \
                          if the volume was never created, stop and remove the job, and then submit it again",
-                        )
-                        .into());
+                        ));
                     }
                 }
             }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    Answer, Ledger, ROOT, Rejection, Role, Sealed,
+    Answer, Ledger, ROOT, Role, Sealed,
     access::principals::NewToken,
     answer::{CHANGED, store},
     context::Context,
@@ -218,7 +218,7 @@ impl Ledger {
         &mut self,
         at: &Context<'_>,
         command: &Monitoring,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let mut new = AlertSettings::clone(&self.settings.alerts);
         match command {
             Monitoring::Token { hash, ttl_ms } => return self.metrics_token(at, hash, *ttl_ms),
@@ -243,7 +243,7 @@ impl Ledger {
                 }
                 if new.receivers.len() > MAX_RECEIVERS {
                     let message = format_args!("a cell can have at most {MAX_RECEIVERS} receivers");
-                    return Err(Refusal::over_quota(message, "covey cell alert rm --receiver NAME").into());
+                    return Err(Refusal::over_quota(message, "covey cell alert rm --receiver NAME"));
                 }
             }
             Monitoring::RemoveRule { owner, name } => rules::remove(&mut new, owner, name)?,
@@ -259,7 +259,7 @@ impl Ledger {
 
     /// Creates a metrics token. It is stored as a token with zero uses, so `covey cell token ls` and `rm` see it
     /// but nobody can join or log in with it.
-    fn metrics_token(&mut self, at: &Context<'_>, hash: &str, ttl_ms: u64) -> Result<Answer, Rejection> {
+    fn metrics_token(&mut self, at: &Context<'_>, hash: &str, ttl_ms: u64) -> Result<Answer, Refusal> {
         let answer = self.token(at, &NewToken { hash, role: Role::Node, name: None, uses: 1, ttl_ms })?;
         if let Some(token) = self.tokens.get_mut(hash) {
             token.uses = 0;

@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Answer, Ledger, Rejection, Role, Sealed, answer::CHANGED, context::Context, wording::excerpt};
+use crate::{Answer, Ledger, Role, Sealed, answer::CHANGED, context::Context, wording::excerpt};
 
 /// Maximum number of routes in the cell. Each proxy holds all routes and certificates in memory.
 pub const MAX_CELL_ROUTES: usize = 1_000;
@@ -68,7 +68,7 @@ impl DomainSettings {
         self.trusted_proxies.as_deref().and_then(parse_trusted_proxies).unwrap_or_default()
     }
 
-    pub fn change(&mut self, new: &DomainSettings) -> Result<(), Rejection> {
+    pub fn change(&mut self, new: &DomainSettings) -> Result<(), Refusal> {
         let is_word = |text: &str| text.bytes().all(|b| b.is_ascii_graphic());
         let set =
             |old: &mut Option<String>, new: &Option<String>, fits: &dyn Fn(&str) -> bool, rule: &str| {
@@ -76,7 +76,7 @@ impl DomainSettings {
                     None => {}
                     Some("") => *old = None,
                     Some(text) if fits(text) => *old = new.clone(),
-                    Some(_) => return Err(Rejection::from(Refusal::invalid(rule))),
+                    Some(_) => return Err(Refusal::invalid(rule)),
                 }
                 Ok(())
             };
@@ -276,7 +276,7 @@ impl Ledger {
     }
 
     /// Checks that these jobs' routes stay within the limits and do not conflict with other jobs.
-    pub(crate) fn check_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+    pub(crate) fn check_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
         let mut new = jobs
             .iter()
             .flat_map(|&(key, document)| Route::all_in(document).map(move |it| (key, it)))
@@ -296,15 +296,14 @@ impl Ledger {
                     let message = format_args!("the domain {} belongs to `{}`", route.name, other.owner);
                     let hint =
                         format!("it is free once no job of `{}` names it, as {other} does", other.owner);
-                    return Err(Refusal::conflict(message, &hint).into());
+                    return Err(Refusal::conflict(message, &hint));
                 }
                 if theirs.is_same(&route) && !is_stopped {
                     let hint = format!("give one of them a path, or stop that job: covey stop {other}");
                     return Err(Refusal::conflict(
                         format_args!("{route} is already routed to the job {other}"),
                         &hint,
-                    )
-                    .into());
+                    ));
                 }
             }
             let own = taken.iter().filter(|(other, ..)| other.owner == key.owner).count();
@@ -312,7 +311,7 @@ impl Ledger {
                 let message = format_args!(
                     "there is no room for {route}: an owner who is not an admin can have at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
                 );
-                return Err(Refusal::over_quota(message, "stopped jobs count too: covey rm JOB").into());
+                return Err(Refusal::over_quota(message, "stopped jobs count too: covey rm JOB"));
             }
             taken.push((key.clone(), route, false));
         }
@@ -324,14 +323,14 @@ impl Ledger {
         at: &Context<'_>,
         name: &str,
         step: &DomainStep,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let domains: &mut BTreeMap<String, DomainRecord> = Arc::make_mut(&mut self.domains);
         let mut record = domains.get(name).cloned().unwrap_or_default();
         let order = &mut record.order;
         match step {
             DomainStep::Order { after_ms, .. } if *after_ms != order.began_ms => {
                 let name = excerpt(name);
-                return Err(Refusal::invalid(format_args!("{name} has a newer order")).into());
+                return Err(Refusal::invalid(format_args!("{name} has a newer order")));
             }
             DomainStep::Order { owner, server, .. } => {
                 let attempts = if order.server == *server { order.attempts.saturating_add(1) } else { 1 };
@@ -342,8 +341,7 @@ impl Ledger {
             DomainStep::Issued(certificate) if certificate.chain.len() > MAX_CHAIN_BYTES => {
                 return Err(Refusal::invalid(format_args!(
                     "the chain has more than {MAX_CHAIN_BYTES} bytes"
-                ))
-                .into());
+                )));
             }
             DomainStep::Issued(certificate) => {
                 order.attempts = 0;

@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, CurrentDocument, EarlierValue, JobRecord, Ledger, Rejection,
+    Answer, CurrentDocument, EarlierValue, JobRecord, Ledger,
     answer::{CHANGED, UNCHANGED},
     context::Context,
 };
@@ -171,11 +171,11 @@ impl Ledger {
         sealed: &Sealed,
         bytes: u64,
         by_run: bool,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let owner = &key.owner;
         if !is_label(owner) || !is_secret_name(&key.name) {
             let message = format!("a secret cannot be named `{}`", key.to_string().escape_debug());
-            return Err(Refusal::invalid(message).with_hint(SECRET_NAME_RULE).into());
+            return Err(Refusal::invalid(message).with_hint(SECRET_NAME_RULE));
         }
         if let Some(old) = self.secrets.get(key).filter(|old| old.sealed == *sealed) {
             // A user who sets the present value confirms it, so no rollback may replace it.
@@ -193,7 +193,7 @@ impl Ledger {
             let most = MAX_OWNER_BYTES >> 20;
             let message =
                 format!("`{owner}` may have at most {MAX_SECRETS} secrets, with {most} MiB together");
-            return Err(Refusal::over_quota(message, "`covey secret rm NAME` deletes one").into());
+            return Err(Refusal::over_quota(message, "`covey secret rm NAME` deletes one"));
         }
         let version = self.secrets.get(key).map_or(0, |old| old.version) + 1;
         let by = at.by.cloned();
@@ -219,15 +219,15 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn remove_secret(&mut self, key: &SecretKey) -> Result<Answer, Rejection> {
+    pub(crate) fn remove_secret(&mut self, key: &SecretKey) -> Result<Answer, Refusal> {
         if self.secrets.get(key).is_none() {
-            return Err(Refusal::no_secret(key).with_hint("`covey secret ls` lists them").into());
+            return Err(Refusal::no_secret(key).with_hint("`covey secret ls` lists them"));
         }
         if let Some((job, _)) =
             self.jobs_of(&key.owner).find(|(_, job)| job.needed_secrets().contains(&key.name))
         {
             let hint = format!("first remove it from that job, or: covey stop {job}");
-            return Err(Refusal::conflict(format_args!("the job {job} needs the secret {key}"), &hint).into());
+            return Err(Refusal::conflict(format_args!("the job {job} needs the secret {key}"), &hint));
         }
         self.secrets.remove(key);
         Ok(CHANGED)

@@ -13,7 +13,7 @@ use model::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, Command, JobRecord, Ledger, Rejection, UpdateState, UpdateStep, UpdateVerb,
+    Answer, Command, JobRecord, Ledger, UpdateState, UpdateStep, UpdateVerb,
     answer::{CHANGED, UNCHANGED, store},
     context::Context,
     jobs::record::Asked,
@@ -90,14 +90,10 @@ impl JobRecord {
 
 impl Ledger {
     /// Freezes the cell. If it is already frozen, only the end time changes.
-    pub(crate) fn begin_freeze(
-        &mut self,
-        at: &Context<'_>,
-        for_ms: Option<u64>,
-    ) -> Result<Answer, Rejection> {
+    pub(crate) fn begin_freeze(&mut self, at: &Context<'_>, for_ms: Option<u64>) -> Result<Answer, Refusal> {
         if for_ms.is_some_and(|ms| !LENGTH_RANGE_MS.contains(&ms)) {
             let hint = "without --for, it lasts until `covey cell thaw`";
-            return Err(Refusal::invalid("a freeze lasts from a second to a year").with_hint(hint).into());
+            return Err(Refusal::invalid("a freeze lasts from a second to a year").with_hint(hint));
         }
         let until_ms = for_ms.map(|ms| at.ms.saturating_add(ms));
         let begun = self.freeze.clone().unwrap_or(Freeze { since_ms: at.ms, until_ms, by: at.by.cloned() });

@@ -19,8 +19,8 @@ use sha2::{Digest, Sha256};
 
 use super::recovery::Recovery;
 use crate::{
-    Completion, JobRecord, Ledger, Member, PrincipalRecord, Quota, Rejection, SecretKey, SecretRecord,
-    Settings, TokenRecord, context::Context, jobs::summary::MAX_ENDED_JOBS,
+    Completion, JobRecord, Ledger, Member, PrincipalRecord, Quota, SecretKey, SecretRecord, Settings,
+    TokenRecord, context::Context, jobs::summary::MAX_ENDED_JOBS,
 };
 
 /// Maximum number of held changes. Nodes keep any others until there is room.
@@ -278,14 +278,12 @@ impl Ledger {
     }
 
     /// Holds a reported change if it is new. Returns whether the ledger changed.
-    pub(crate) fn hold(&mut self, held: &Arc<Held>) -> Result<bool, Rejection> {
+    pub(crate) fn hold(&mut self, held: &Arc<Held>) -> Result<bool, Refusal> {
         if !self.is_news(held) {
             return Ok(false);
         }
         if self.recoveries.held.len() >= MAX_HELD {
-            return Err(
-                Refusal::conflict(format_args!("{MAX_HELD} changes are held"), "upgrade all nodes").into()
-            );
+            return Err(Refusal::conflict(format_args!("{MAX_HELD} changes are held"), "upgrade all nodes"));
         }
         let held = self.without_retired(held);
         let recoveries = Arc::make_mut(&mut self.recoveries);
@@ -299,13 +297,13 @@ impl Ledger {
         Ok(true)
     }
 
-    pub(crate) fn check_decision(&self, name: &str, adopt: bool) -> Result<(), Rejection> {
+    pub(crate) fn check_decision(&self, name: &str, adopt: bool) -> Result<(), Refusal> {
         let Some(held) = self.recoveries.held.get(name).filter(|_| adopt) else { return Ok(()) };
         // Only a ledger that has lost entries uses an index twice.
         if let Item::Job(key, job) = &held.item
             && self.job_by_uid(job.uid).is_some_and(|(other, _)| other != key)
         {
-            return Err(cannot_adopt(name, "another job has its uid, so its file has to be run again").into());
+            return Err(cannot_adopt(name, "another job has its uid, so its file has to be run again"));
         }
         if let Item::Secret(key, secret) = &held.item
             && held.change != HeldChange::Removed
@@ -314,8 +312,7 @@ impl Ledger {
             return Err(cannot_adopt(
                 name,
                 "only an earlier authority can read this value, and the secret was set again",
-            )
-            .into());
+            ));
         }
         let Item::Node(id, member) = &held.item else { return Ok(()) };
         let is_namesake =
@@ -327,11 +324,11 @@ impl Ledger {
             _ if self.roster.iter().any(is_namesake) => cannot_adopt(name, "another node has this name"),
             _ => return Ok(()),
         };
-        Err(why.into())
+        Err(why)
     }
 
     /// Adopts or drops a change, if it is held.
-    pub(crate) fn decide(&mut self, at: &Context<'_>, name: &str, adopt: bool) -> Result<(), Rejection> {
+    pub(crate) fn decide(&mut self, at: &Context<'_>, name: &str, adopt: bool) -> Result<(), Refusal> {
         let Some(held) = self.recoveries.held.get(name).cloned() else { return Ok(()) };
         let recoveries = Arc::make_mut(&mut self.recoveries);
         recoveries.held.remove(name);
@@ -349,7 +346,7 @@ impl Ledger {
     }
 
     /// Rejections that only say that the item is already gone are ignored.
-    fn adopt_removal(&mut self, at: &Context<'_>, item: &Item) -> Result<(), Rejection> {
+    fn adopt_removal(&mut self, at: &Context<'_>, item: &Item) -> Result<(), Refusal> {
         match item {
             Item::Job(key, _) => drop((self.stop(at, key, None), self.delete(key))),
             Item::Node(id, _) => drop(self.remove(*id, None)),
@@ -363,7 +360,7 @@ impl Ledger {
         Ok(())
     }
 
-    fn adopt(&mut self, at: &Context<'_>, item: Item) -> Result<(), Rejection> {
+    fn adopt(&mut self, at: &Context<'_>, item: Item) -> Result<(), Refusal> {
         match item {
             Item::Job(key, job) => self.adopt_job(at, key, Arc::unwrap_or_clone(job)),
             Item::Node(id, member) => {

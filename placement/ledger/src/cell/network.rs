@@ -14,7 +14,7 @@ use model::{
 use serde::{Deserialize, Serialize};
 
 use super::roster::no_node;
-use crate::{Answer, Ledger, Rejection, answer::UNCHANGED};
+use crate::{Answer, Ledger, answer::UNCHANGED};
 
 const BLOCKS_PER_RANGE: usize = 1 << (BLOCK_PREFIX - RANGE_PREFIX);
 const KEY_DIGITS: usize = 64;
@@ -67,7 +67,7 @@ impl Ledger {
     }
 
     /// Records how a node can be reached.
-    pub(crate) fn record_reach(&mut self, node: NodeId, reach: &Reach) -> Result<Answer, Rejection> {
+    pub(crate) fn record_reach(&mut self, node: NodeId, reach: &Reach) -> Result<Answer, Refusal> {
         let own = &mut self.roster.get_mut(&node).ok_or_else(|| no_node(node))?.network;
         let before = std::mem::replace(&mut own.reach, reach.bounded());
         Ok(Answer::done(before != own.reach))
@@ -101,7 +101,7 @@ impl Ledger {
     }
 
     /// Records a node's key, routes and addresses, and assigns the blocks that it needs.
-    pub(crate) fn record_network(&mut self, node: NodeId, report: &NodeNetwork) -> Result<Answer, Rejection> {
+    pub(crate) fn record_network(&mut self, node: NodeId, report: &NodeNetwork) -> Result<Answer, Refusal> {
         if !self.is_network_news(node, report) {
             return Ok(UNCHANGED);
         }
@@ -117,12 +117,11 @@ impl Ledger {
     }
 
     /// Checks that an admin may move the cell to `range`.
-    pub(crate) fn check_range(&self, range: Ipv4Net) -> Result<(), Rejection> {
+    pub(crate) fn check_range(&self, range: Ipv4Net) -> Result<(), Refusal> {
         let is_private = range.addr().is_private() || SHARED_SPACE.contains(&range);
         if range.prefix_len() != RANGE_PREFIX || range != range.trunc() || !is_private {
             return Err(Refusal::invalid(format_args!("{range} cannot be the range of a cell"))
-                .with_hint("use a private /16 network, such as 10.61.0.0/16")
-                .into());
+                .with_hint("use a private /16 network, such as 10.61.0.0/16"));
         }
         if self.network.ranges == [range] {
             return Ok(());
@@ -131,8 +130,7 @@ impl Ledger {
             return Err(Refusal::conflict(
                 format_args!("nodes still have addresses in {range} from before the last change"),
                 "choose another range",
-            )
-            .into());
+            ));
         }
         for member in self.roster.values() {
             if let Some(&route) = member.network.routes.iter().find(|route| overlaps(**route, range)) {
@@ -145,8 +143,7 @@ impl Ledger {
                 return Err(Refusal::conflict(
                     format_args!("{range} overlaps the route {route} of {node}"),
                     &hint,
-                )
-                .into());
+                ));
             }
         }
         Ok(())

@@ -14,7 +14,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Held, Ledger, Rejection, context::Context};
+use crate::{Answer, Held, Ledger, context::Context};
 
 /// How many ledger indexes a recovery skips per generation number. Nodes remember the indexes of lost
 /// entries, even from a rival generation. For example, a restart is identified by its ledger index
@@ -178,14 +178,10 @@ impl Ledger {
         new
     }
 
-    pub(crate) fn step_recovery(
-        &mut self,
-        at: &Context<'_>,
-        step: &RecoveryStep,
-    ) -> Result<Answer, Rejection> {
+    pub(crate) fn step_recovery(&mut self, at: &Context<'_>, step: &RecoveryStep) -> Result<Answer, Refusal> {
         if self.recoveries.is_empty() {
             let message = "a majority of the voters answers, and this cell was never recovered";
-            return Err(Refusal::conflict(message, "`covey cell doctor` shows what is wrong").into());
+            return Err(Refusal::conflict(message, "`covey cell doctor` shows what is wrong"));
         }
         let changed = match step {
             RecoveryStep::Returned(node) => Arc::make_mut(&mut self.recoveries).unheard.remove(node),

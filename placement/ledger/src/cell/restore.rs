@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Completion, CurrentCount, Expect, Holder, Lease, Ledger, Member, MemberNetwork, NewBounds,
-    PrincipalRecord, Quota, Rejection, Role, Settings, Share, Submission, SystemNodes, Team,
+    PrincipalRecord, Quota, Role, Settings, Share, Submission, SystemNodes, Team,
     access::bounds::check_owner,
     addons::backups::{BackupStore, SnapshotSchedule},
     answer::CHANGED,
@@ -147,7 +147,7 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn restore(&mut self, at: &Context<'_>, part: &RestorePart) -> Result<Answer, Rejection> {
+    pub(crate) fn restore(&mut self, at: &Context<'_>, part: &RestorePart) -> Result<Answer, Refusal> {
         let mut new = self.clone();
         part.cell.iter().try_for_each(|cell| new.restore_cell(at, cell))?;
         for job in &part.stop {
@@ -157,9 +157,9 @@ impl Ledger {
         let documents = part.jobs.iter().map(|job| (&job.submission.job, &job.submission.document));
         new.check_against_others(&documents.collect::<Vec<_>>(), true)?;
         for (part, job) in (0..).zip(&part.jobs) {
-            new.restore_job(&Context { part, ..*at }, job).map_err(|cause| {
-                let refusal = cause.refusal();
-                Refusal { message: format!("{}: {}", job.submission.job, refusal.message), ..refusal }
+            new.restore_job(&Context { part, ..*at }, job).map_err(|refusal| Refusal {
+                message: format!("{}: {}", job.submission.job, refusal.message),
+                ..refusal
             })?;
             new.await_restored_volumes(at, &job.submission.job);
         }
@@ -168,7 +168,7 @@ impl Ledger {
         Ok(CHANGED)
     }
 
-    fn restore_cell(&mut self, at: &Context<'_>, cell: &RestoredCell) -> Result<(), Rejection> {
+    fn restore_cell(&mut self, at: &Context<'_>, cell: &RestoredCell) -> Result<(), Refusal> {
         let Settings { lost_after_ms, node_loss, domains, backups, alerts, .. } = &cell.settings;
         (self.settings.node_loss, self.settings.domains) = Default::default();
         self.set(Some(*lost_after_ms), None, *node_loss, domains, cell.settings.log_forwarding.clone())?;
@@ -220,7 +220,7 @@ impl Ledger {
         at: &Context<'_>,
         name: &Principal,
         user: &RestoredUser,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Refusal> {
         let is_reissued = self.reissued_names.contains_key(&name.0) && self.owner_id(&name.0) != user.id;
         if is_reissued
             || self.removed_users.contains(name)
@@ -238,7 +238,7 @@ impl Ledger {
         self.grant(name, &user.grants, &BTreeSet::new()).map(drop)
     }
 
-    fn restore_job(&mut self, at: &Context<'_>, job: &RestoredJob) -> Result<(), Rejection> {
+    fn restore_job(&mut self, at: &Context<'_>, job: &RestoredJob) -> Result<(), Refusal> {
         let Submission { job: key, document, images, expect, origin } = &job.submission;
         check_owner(&key.owner)?;
         self.submit(at, key, &at.document(document), images, expect, true)?;
@@ -282,7 +282,7 @@ pub enum BackupStep {
 }
 
 impl Ledger {
-    pub(crate) fn step_backup(&mut self, at: &Context<'_>, step: &BackupStep) -> Result<Answer, Rejection> {
+    pub(crate) fn step_backup(&mut self, at: &Context<'_>, step: &BackupStep) -> Result<Answer, Refusal> {
         let before = self.settings.backups.clone();
         match step {
             BackupStep::Store(store) => self.settings.backups.store.clone_from(store),
@@ -292,7 +292,7 @@ impl Ledger {
         Ok(Answer::done(self.settings.backups != before))
     }
 
-    pub(crate) fn schedule_snapshots(&mut self, new: Option<&SnapshotSchedule>) -> Result<(), Rejection> {
+    pub(crate) fn schedule_snapshots(&mut self, new: Option<&SnapshotSchedule>) -> Result<(), Refusal> {
         if let Some(SnapshotSchedule { schedule, keep }) = new {
             schedule.calendar().map_err(|why| {
                 let why = excerpt(&why.to_string());
@@ -301,8 +301,7 @@ impl Ledger {
             if !(1..=MAX_KEPT_BACKUPS).contains(keep) {
                 return Err(Refusal::invalid(format_args!(
                     "1 to {MAX_KEPT_BACKUPS} snapshots can be kept, not {keep}"
-                ))
-                .into());
+                )));
             }
         }
         self.settings.backups.snapshots = new.cloned();

@@ -6,7 +6,7 @@ use model::{error::Refusal, ids::NodeId, job::name};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, Ledger, MemberNetwork, Rejection, UnknownFields, Worker,
+    Answer, Ledger, MemberNetwork, UnknownFields, Worker,
     answer::{CHANGED, UNCHANGED, store},
     context::Context,
     wording::excerpt,
@@ -67,12 +67,12 @@ impl Ledger {
         node: NodeId,
         name: &str,
         addr: Option<&str>,
-    ) -> Result<(u64, bool), Rejection> {
+    ) -> Result<(u64, bool), Refusal> {
         if !name::is_node(name) {
             let name = excerpt(name);
             let message = format_args!("`{name}` cannot be the name of a node");
             let hint = "a letter, then letters, digits or `-`, at most 63: --name NAME";
-            return Err(Refusal::invalid(message).with_hint(hint).into());
+            return Err(Refusal::invalid(message).with_hint(hint));
         }
         if let Some(addr) = addr {
             check_address(addr)?;
@@ -80,14 +80,14 @@ impl Ledger {
         if self.removed.contains(&node) {
             let message = format_args!("the node {node} was removed from this cell");
             let hint = "give its agent an empty data directory: then it joins as a new node";
-            return Err(Refusal::denied(message, hint).into());
+            return Err(Refusal::denied(message, hint));
         }
         // DNS names are case-insensitive, so `Web1` and `web1` are equal.
         let same = |member: &Member| member.name.eq_ignore_ascii_case(name);
         if let Some((other, member)) = self.roster.iter().find(|(id, member)| same(member) && **id != node) {
             let message = format_args!("the name `{}` belongs to the node {other}", member.name);
             let hint = "choose another name with --name, or remove the old node with `covey node rm`";
-            return Err(Refusal::conflict(message, hint).into());
+            return Err(Refusal::conflict(message, hint));
         }
         let old = self.roster.get(&node);
         let mut member = old.cloned().unwrap_or(Member { admitted: at.index, ..Member::default() });
@@ -104,7 +104,7 @@ impl Ledger {
         node: NodeId,
         addr: &str,
         key_hash: Option<&str>,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         check_address(addr)?;
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         let key_hash = member.key_hash.as_deref().or(key_hash).map(Into::into);
@@ -113,13 +113,13 @@ impl Ledger {
     }
 
     /// Removes a node for good. Its id, and so its key, is refused from now on. Its name becomes free.
-    pub fn remove(&mut self, node: NodeId, proof: Option<&str>) -> Result<Answer, Rejection> {
+    pub fn remove(&mut self, node: NodeId, proof: Option<&str>) -> Result<Answer, Refusal> {
         if self.removed.contains(&node) {
             return Ok(UNCHANGED);
         }
         if self.placer == Some(node) {
             let message = format_args!("the node {node} is the placer");
-            return Err(Refusal::conflict(message, "stop its agent, and another node takes over").into());
+            return Err(Refusal::conflict(message, "stop its agent, and another node takes over"));
         }
         if self.roster.remove(&node).ok_or_else(|| no_node(node))?.worker.is_some() {
             self.entrusted.insert(node, Default::default());
@@ -140,11 +140,9 @@ impl Ledger {
         on: bool,
         leaves: bool,
         within_ms: Option<u64>,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         if within_ms.is_some_and(|ms| ms > MAX_DRAIN_MS) {
-            return Err(Refusal::invalid("the deadline is more than a year away")
-                .with_hint("leave it out")
-                .into());
+            return Err(Refusal::invalid("the deadline is more than a year away").with_hint("leave it out"));
         }
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         if let Some(within_ms) = within_ms {
@@ -164,7 +162,7 @@ impl Ledger {
         &mut self,
         node: NodeId,
         labels: &BTreeMap<String, Option<String>>,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
         let fits = |text: &str| text.len() <= MAX_LABEL_BYTES && !text.chars().any(char::is_control);
         for (key, value) in labels {
@@ -173,13 +171,11 @@ impl Ledger {
             let bad_address = key == model::node::PUBLIC_ADDRESS_LABEL
                 && value.as_deref().is_some_and(|text| text.parse::<std::net::Ipv4Addr>().is_err());
             if bad_address {
-                return Err(
-                    Refusal::invalid("public.address must be an IPv4 address, such as 203.0.113.5").into()
-                );
+                return Err(Refusal::invalid("public.address must be an IPv4 address, such as 203.0.113.5"));
             }
             if bad_key || is_role || !fits(key) || !value.as_deref().is_none_or(fits) {
                 let key = excerpt(key);
-                return Err(Refusal::invalid(format_args!("`{key}` cannot be set as a label")).into());
+                return Err(Refusal::invalid(format_args!("`{key}` cannot be set as a label")));
             }
         }
         let mut new = member.labels.clone();
@@ -190,23 +186,23 @@ impl Ledger {
             }
         }
         if new.len() > MAX_LABELS {
-            return Err(Refusal::invalid(format_args!("a node can have at most {MAX_LABELS} labels")).into());
+            return Err(Refusal::invalid(format_args!("a node can have at most {MAX_LABELS} labels")));
         }
         Ok(store(&mut member.labels, new))
     }
 }
 
-fn check_address(addr: &str) -> Result<(), Rejection> {
+fn check_address(addr: &str) -> Result<(), Refusal> {
     match addr.parse::<std::net::SocketAddr>() {
         Ok(_) => Ok(()),
         Err(_) => {
             let addr = excerpt(addr);
-            Err(Refusal::invalid(format_args!("`{addr}` is not an address, IP:PORT")).into())
+            Err(Refusal::invalid(format_args!("`{addr}` is not an address, IP:PORT")))
         }
     }
 }
 
-pub(crate) fn no_node(node: NodeId) -> Rejection {
+pub(crate) fn no_node(node: NodeId) -> Refusal {
     let hint = "`covey node ls` lists the nodes";
-    Refusal::not_found(format_args!("there is no node {node} in the roster"), hint).into()
+    Refusal::not_found(format_args!("there is no node {node} in the roster"), hint)
 }

@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, Command, Ledger, Rejection, Sealed,
+    Answer, Command, Ledger, Sealed,
     answer::{CHANGED, UNCHANGED, store},
     context::Context,
 };
@@ -125,23 +125,18 @@ impl Ledger {
 
     /// Rejects a value that is sealed to the authority that the last rotation retired, because nobody could
     /// decrypt it.
-    pub(crate) fn check_sealed(&self, command: &Command) -> Result<(), Rejection> {
+    pub(crate) fn check_sealed(&self, command: &Command) -> Result<(), Refusal> {
         let retired = self.rotation.as_ref().filter(|rotation| !rotation.is_running());
         if retired.is_some_and(|rotation| command.sealed().iter().any(|it| it.authority == rotation.old)) {
             return Err(Refusal::conflict(
                 "the cell's authority was replaced just now",
                 "repeat the command",
-            )
-            .into());
+            ));
         }
         Ok(())
     }
 
-    pub(crate) fn step_rotation(
-        &mut self,
-        at: &Context<'_>,
-        step: &RotationStep,
-    ) -> Result<Answer, Rejection> {
+    pub(crate) fn step_rotation(&mut self, at: &Context<'_>, step: &RotationStep) -> Result<Answer, Refusal> {
         let mut rotation = match (step, self.rotation.as_deref()) {
             (RotationStep::Start { old, grace_ms }, _) => return self.start_rotation(at, old, *grace_ms),
             (_, Some(rotation)) => rotation.clone(),
@@ -190,16 +185,14 @@ impl Ledger {
         Ok(store(&mut self.rotation, Some(Arc::new(rotation))))
     }
 
-    fn start_rotation(&mut self, at: &Context<'_>, old: &CellId, grace_ms: u64) -> Result<Answer, Rejection> {
+    fn start_rotation(&mut self, at: &Context<'_>, old: &CellId, grace_ms: u64) -> Result<Answer, Refusal> {
         if !GRACE_RANGE_MS.contains(&grace_ms) {
-            return Err(Refusal::invalid("the grace period of a rotation must be from 1 s to 48 h").into());
+            return Err(Refusal::invalid("the grace period of a rotation must be from 1 s to 48 h"));
         }
         if let Some(running) = self.running_rotation() {
             let by = running.by.as_ref().map_or("covey", |by| &by.0);
             let hint = "`covey cell rotate --finish` waits for it to end; then you can start another";
-            return Err(
-                Refusal::conflict(format_args!("a rotation that {by} has started is running"), hint).into()
-            );
+            return Err(Refusal::conflict(format_args!("a rotation that {by} has started is running"), hint));
         }
         let members: BTreeSet<NodeId> = self.roster.keys().copied().collect();
         self.rotation = Some(Arc::new(Rotation {

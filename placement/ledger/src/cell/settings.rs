@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::log_forwarding::LogForwarding;
-use crate::{AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Rejection, UnknownFields};
+use crate::{AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, UnknownFields};
 
 /// The valid range of `lost_after_ms`. Shorter values would move tasks after every network glitch, and longer
 /// ones are probably typos.
@@ -106,14 +106,14 @@ impl Ledger {
         node_loss: NodeLossSettings,
         domains: &DomainSettings,
         log_forwarding: Option<LogForwarding>,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let mut new = self.settings.clone();
         new.domains.change(domains)?;
         new.log_forwarding = log_forwarding;
         if let Some(ms) = lost_after_ms {
             if !LOST_AFTER_RANGE_MS.contains(&ms) {
                 let message = format_args!("lost_after is from 100 ms to 24 h, not {ms} ms");
-                return Err(Refusal::invalid(message).into());
+                return Err(Refusal::invalid(message));
             }
             new.lost_after_ms = ms;
         }
@@ -123,14 +123,13 @@ impl Ledger {
         if node_loss.brake_rate == Some(0) {
             return Err(Refusal::invalid(
                 "brake-rate must be at least 1: the brake never stops replacements",
-            )
-            .into());
+            ));
         }
         if node_loss.brake_nodes.is_some_and(|nodes| nodes < 2) {
-            return Err(Refusal::invalid("brake-nodes must be at least 2").into());
+            return Err(Refusal::invalid("brake-nodes must be at least 2"));
         }
         if node_loss.recover_after_ms.is_some_and(|ms| (1..MIN_RECOVER_AFTER_MS).contains(&ms)) {
-            return Err(Refusal::invalid("recover-after must be at least 5 s, or `never`").into());
+            return Err(Refusal::invalid("recover-after must be at least 5 s, or `never`"));
         }
         new.node_loss = NodeLossSettings {
             recover_after_ms: node_loss.recover_after_ms.or(new.node_loss.recover_after_ms),

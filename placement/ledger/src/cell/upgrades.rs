@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, Ledger, Rejection, UnknownFields,
+    Answer, Ledger, UnknownFields,
     answer::{CHANGED, UNCHANGED},
     context::Context,
     wording::excerpt,
@@ -145,7 +145,7 @@ impl Ledger {
     /// # Errors
     /// Returns `conflict` if an upgrade to another release is running, or the release does not support the
     /// ledger's level.
-    pub fn check_release(&self, release: &Release) -> Result<(), Rejection> {
+    pub fn check_release(&self, release: &Release) -> Result<(), Refusal> {
         if release.level < self.level {
             let message = format_args!(
                 "covey {} knows ledger level {}, and the cell has level {}: it could not read the ledger",
@@ -153,7 +153,7 @@ impl Ledger {
                 release.level,
                 self.level
             );
-            return Err(Refusal::conflict(message, "a finished upgrade cannot be rolled back").into());
+            return Err(Refusal::conflict(message, "a finished upgrade cannot be rolled back"));
         }
         match self.running_upgrade() {
             Some(other) if other.release != *release => Err(other.still_running_refusal()),
@@ -162,14 +162,14 @@ impl Ledger {
     }
 
     /// Raises the ledger level. This is refused while an upgrade is running, because it might be a downgrade.
-    pub(crate) fn finish_upgrade(&mut self, level: u32) -> Result<Answer, Rejection> {
+    pub(crate) fn finish_upgrade(&mut self, level: u32) -> Result<Answer, Refusal> {
         match self.running_upgrade() {
             Some(upgrade) => Err(upgrade.still_running_refusal()),
             None => Ok(self.raise_level(level)),
         }
     }
 
-    pub(crate) fn step_upgrade(&mut self, at: &Context<'_>, step: &UpgradeStep) -> Result<Answer, Rejection> {
+    pub(crate) fn step_upgrade(&mut self, at: &Context<'_>, step: &UpgradeStep) -> Result<Answer, Refusal> {
         if let UpgradeStep::SetKey { key } = step {
             let has_changed = self.settings.release_key != *key;
             self.settings.release_key.clone_from(key);
@@ -218,13 +218,12 @@ impl Ledger {
 }
 
 impl Upgrade {
-    fn still_running_refusal(&self) -> Rejection {
+    fn still_running_refusal(&self) -> Refusal {
         let message = format_args!("the upgrade to covey {} has not ended", excerpt(&self.release.version));
         Refusal::conflict(
             message,
             "`covey cell upgrade --status` shows it, `covey cell upgrade --abort` ends it",
         )
-        .into()
     }
 }
 

@@ -23,7 +23,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::roster::no_node;
-use crate::{Answer, Ledger, Member, Rejection, answer::UNCHANGED};
+use crate::{Answer, Ledger, Member, answer::UNCHANGED};
 
 /// The number of ended runs whose logs a node keeps.
 const MAX_ENDED: usize = 200;
@@ -197,7 +197,7 @@ impl Ledger {
         self.entrusted.get(&node).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn step_worker(&mut self, node: NodeId, step: &WorkerStep) -> Result<Answer, Rejection> {
+    pub(crate) fn step_worker(&mut self, node: NodeId, step: &WorkerStep) -> Result<Answer, Refusal> {
         let old = self.roster.get(&node).ok_or_else(|| no_node(node))?.clone();
         let mut member = old.clone();
         let mut entrusted = self.entrusted_to(node);
@@ -209,7 +209,7 @@ impl Ledger {
             }
             (WorkerStep::Demote { .. }, None) if self.placer == Some(node) => {
                 let message = format_args!("{} is the placer", old.name);
-                return Err(Refusal::conflict(message, "repeat the command").into());
+                return Err(Refusal::conflict(message, "repeat the command"));
             }
             (WorkerStep::Demote { worker, entrusted: kept }, None) => {
                 self.check_other_full_node(node)?;
@@ -227,8 +227,7 @@ impl Ledger {
                 if capacity.0.len() > MAX_WORKER_RESOURCES {
                     return Err(Refusal::invalid(format_args!(
                         "a worker can have at most {MAX_WORKER_RESOURCES} resources"
-                    ))
-                    .into());
+                    )));
                 }
             }
             (WorkerStep::SetCapacity(_), _) => {
@@ -237,8 +236,7 @@ impl Ledger {
                 return Err(Refusal::conflict(
                     message,
                     "set a full node's capacity on its agent: covey node agent --capacity",
-                )
-                .into());
+                ));
             }
             (WorkerStep::Entrust(tasks), Some(_)) => {
                 let entrusted = Arc::make_mut(&mut entrusted);
@@ -266,11 +264,11 @@ impl Ledger {
         Ok(Answer::done(!is_same))
     }
 
-    fn check_other_full_node(&self, node: NodeId) -> Result<(), Rejection> {
+    fn check_other_full_node(&self, node: NodeId) -> Result<(), Refusal> {
         if self.full_nodes().any(|(id, member)| *id != node && !member.leaving) {
             return Ok(());
         }
         let hint = "first add a node with `covey cell token`, or run `covey node promote NODE`";
-        Err(Refusal::conflict("the cell would be left without a full node", hint).into())
+        Err(Refusal::conflict("the cell would be left without a full node", hint))
     }
 }

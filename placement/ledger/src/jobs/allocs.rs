@@ -11,7 +11,7 @@ use model::{
     resources::Resources,
 };
 
-use crate::{JobRecord, Ledger, Rejection};
+use crate::{JobRecord, Ledger};
 
 /// Maximum number of active jobs in one alloc set.
 const MAX_JOBS_IN_SET: usize = 64;
@@ -19,7 +19,7 @@ const MAX_JOBS_IN_SET: usize = 64;
 impl Ledger {
     /// Checks the alloc sets affected by the new versions of these jobs. Each job is paired with its record
     /// from before the entry.
-    pub(crate) fn check_allocs(&self, jobs: &[(&JobKey, Option<Arc<JobRecord>>)]) -> Result<(), Rejection> {
+    pub(crate) fn check_allocs(&self, jobs: &[(&JobKey, Option<Arc<JobRecord>>)]) -> Result<(), Refusal> {
         let mut sets = BTreeSet::new();
         for (key, before) in jobs {
             let Some(record) = self.jobs.get(*key) else { continue };
@@ -34,7 +34,7 @@ impl Ledger {
                 if before.is_some_and(|before| band(before) != band(record)) {
                     let hint = format!("`covey stop {key}`, then run it again");
                     let message = format_args!("the band of the alloc set {key} cannot change");
-                    return Err(Refusal::conflict(message, &hint).into());
+                    return Err(Refusal::conflict(message, &hint));
                 }
                 if let Some(before) = before {
                     self.check_shrinking(key, &*before.job()?, &*record.job()?)?;
@@ -55,7 +55,7 @@ impl Ledger {
     /// Refuses to shrink an alloc set that counts against a quota. An alloc keeps its old size while its
     /// tasks need it or the new version fits nowhere. The ledger cannot tell how long that lasts, so it would
     /// release quota that is still in use.
-    fn check_shrinking(&self, key: &JobKey, old: &Job, new: &Job) -> Result<(), Rejection> {
+    fn check_shrinking(&self, key: &JobKey, old: &Job, new: &Job) -> Result<(), Refusal> {
         let Some(quota) = self.quotas.get(&key.owner).and_then(|bands| bands.get(&old.band)) else {
             return Ok(());
         };
@@ -65,17 +65,15 @@ impl Ledger {
             "{}: the allocs of {key} count against a quota, so they cannot shrink while they run",
             resource_name(name)
         );
-        Err(Refusal::conflict(message, &format!("`covey stop {key}`, then run it again")).into())
+        Err(Refusal::conflict(message, &format!("`covey stop {key}`, then run it again")))
     }
 
-    fn check_set(&self, key: &JobKey) -> Result<(), Rejection> {
+    fn check_set(&self, key: &JobKey) -> Result<(), Refusal> {
         let parse = |record: &Arc<JobRecord>| (!record.is_ended()).then(|| record.job().ok())?;
         let Some(set) = self.jobs.get(key).and_then(parse).filter(|set| set.kind == Kind::Alloc) else {
             let hint =
                 "run a job of this name with kind = \"alloc\" first, or both together: covey run FILE FILE";
-            return Err(Refusal::invalid(format_args!("there is no running alloc set {key}"))
-                .with_hint(hint)
-                .into());
+            return Err(Refusal::invalid(format_args!("there is no running alloc set {key}")).with_hint(hint));
         };
         let records = self.jobs_of(&key.owner).map(|(_, record)| record);
         let inside = records.filter(|record| record.stored().alloc() == Some(key.name.as_str()));
@@ -83,8 +81,7 @@ impl Ledger {
         if jobs.len() > MAX_JOBS_IN_SET {
             return Err(Refusal::invalid(format_args!(
                 "the alloc set {key} can have at most {MAX_JOBS_IN_SET} jobs"
-            ))
-            .into());
+            )));
         }
         if let Some(job) = jobs.iter().find(|job| job.band != set.band || job.priority > set.priority) {
             let band = job.band;
@@ -96,7 +93,7 @@ impl Ledger {
                 job.name, set.name
             );
             let hint = "a job needs the band of its alloc set, and at most its priority";
-            return Err(Refusal::invalid(message).with_hint(hint).into());
+            return Err(Refusal::invalid(message).with_hint(hint));
         }
         let needed = required_resources(&jobs);
         let Some((resource, needed, held)) = set.task.request.first_shortage(&needed) else { return Ok(()) };
@@ -111,8 +108,7 @@ impl Ledger {
             set.name
         );
         Err(Refusal::invalid(message)
-            .with_hint("make the alloc set larger, or write lower limits for its jobs")
-            .into())
+            .with_hint("make the alloc set larger, or write lower limits for its jobs"))
     }
 }
 

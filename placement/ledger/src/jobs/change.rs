@@ -5,10 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use model::{
     error::Refusal,
     ids::{JobKey, Uid, Version},
-    job::{
-        DocumentError,
-        document::{MAX_COUNT, set_count},
-    },
+    job::document::{MAX_COUNT, set_count},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,8 +15,7 @@ use super::{
     update::{Update, UpdateState},
 };
 use crate::{
-    Answer, CurrentCount, CurrentDocument, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields,
-    VersionRecord,
+    Answer, CurrentCount, CurrentDocument, JobRecord, Ledger, StoredDocument, UnknownFields, VersionRecord,
     context::Context,
     wording::{excerpt, format_version},
 };
@@ -39,7 +35,7 @@ impl Ledger {
         images: &BTreeMap<String, String>,
         expect: &Expect,
         again: bool,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let images = check(key, document, images)?;
         check_expected(expect, key, self.jobs.get(key).map(|r| &**r))?;
         let schedule = self.next_schedule(at, key, document)?;
@@ -69,12 +65,11 @@ impl Ledger {
                 let message =
                     format_args!("job {key} is of kind {}, which cannot change", record.stored().kind());
                 let hint = format!("`covey stop {key}`, then run it again");
-                Err(Refusal::conflict(message, &hint).into())
+                Err(Refusal::conflict(message, &hint))
             }
             Some(record) if record.stored().is_gang() != document.stored().is_gang() => {
                 let hint = format!("`covey stop {key}`, then run it again");
-                Err(Refusal::conflict(format_args!("`gang` cannot change before job {key} has ended"), &hint)
-                    .into())
+                Err(Refusal::conflict(format_args!("`gang` cannot change before job {key} has ended"), &hint))
             }
             Some(record) => {
                 let answer = record.submit_again(at, key, document, images, again)?;
@@ -100,8 +95,8 @@ impl Ledger {
         at: &Context<'_>,
         key: &JobKey,
         index: Option<u32>,
-    ) -> Result<Answer, Rejection> {
-        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
+    ) -> Result<Answer, Refusal> {
+        let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
         let changed = match index {
             _ if record.is_ended() => false,
             None => {
@@ -116,8 +111,7 @@ impl Ledger {
                     return Err(Refusal::conflict(
                         format_args!("cannot stop {key}/{index} alone, because it belongs to a gang"),
                         &hint,
-                    )
-                    .into());
+                    ));
                 }
                 // Another index takes its place in the stage, so this one comes back with the old version.
                 if let Some(update) = &mut record.update {
@@ -137,9 +131,9 @@ impl Ledger {
     }
 
     /// Stops a job that its configuration no longer describes.
-    pub(crate) fn prune_job(&mut self, at: &Context<'_>, key: &JobKey) -> Result<Answer, Rejection> {
+    pub(crate) fn prune_job(&mut self, at: &Context<'_>, key: &JobKey) -> Result<Answer, Refusal> {
         self.stop(at, key, None)?;
-        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
+        let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
         let changed = record.stopped && !record.pruned;
         record.pruned = record.stopped;
         Ok(record.answer(changed))
@@ -147,11 +141,11 @@ impl Ledger {
 
     /// Deletes a job that has ended. Copies that are still stopping then have an unknown uid, so the placer
     /// continues to stop them.
-    pub(crate) fn delete(&mut self, key: &JobKey) -> Result<Answer, Rejection> {
-        let record = self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?;
+    pub(crate) fn delete(&mut self, key: &JobKey) -> Result<Answer, Refusal> {
+        let record = self.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?;
         if !record.is_ended() {
             let hint = format!("stop it first: `covey stop {key}`");
-            return Err(Refusal::conflict(format_args!("job {key} has not ended"), &hint).into());
+            return Err(Refusal::conflict(format_args!("job {key} has not ended"), &hint));
         }
         let answer = record.answer(true);
         self.jobs.remove(key);
@@ -164,15 +158,10 @@ impl Ledger {
     /// Restarts one index or all of them, including stopped and failed ones. A success is final
     /// (PROTOCOL final-success), so a successful index is skipped, and a request for only that index is
     /// rejected.
-    pub fn restart(
-        &mut self,
-        at: &Context<'_>,
-        key: &JobKey,
-        index: Option<u32>,
-    ) -> Result<Answer, Rejection> {
-        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
+    pub fn restart(&mut self, at: &Context<'_>, key: &JobKey, index: Option<u32>) -> Result<Answer, Refusal> {
+        let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
         if record.stopped {
-            return Err(is_stopped(key).into());
+            return Err(is_stopped(key));
         }
         record.check_complete(key)?;
         record.check_has_tasks(key)?;
@@ -185,7 +174,7 @@ impl Ledger {
             Some(index) if record.has_succeeded(index) => {
                 let hint = "`covey run FILE` runs the job again once it has ended";
                 let message = format_args!("{key}/{index} has succeeded, which is final");
-                return Err(Refusal::conflict(message, hint).into());
+                return Err(Refusal::conflict(message, hint));
             }
             Some(index) => Vec::from([index]),
             None => (0..record.count()).filter(|index| !record.has_succeeded(*index)).collect(),
@@ -193,7 +182,7 @@ impl Ledger {
         if indexes.is_empty() && record.count() > 0 {
             let hint = "`covey run FILE` runs the job again once it has ended";
             let message = format_args!("every index of {key} has succeeded, which is final");
-            return Err(Refusal::conflict(message, hint).into());
+            return Err(Refusal::conflict(message, hint));
         }
         if record.is_finished() {
             record.begin(at);
@@ -213,23 +202,19 @@ impl Ledger {
         key: &JobKey,
         count: u32,
         expect: &Expect,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         if count > MAX_COUNT {
-            return Err(
-                Refusal::invalid(format_args!("count must be from 0 to {MAX_COUNT}, not {count}")).into()
-            );
+            return Err(Refusal::invalid(format_args!("count must be from 0 to {MAX_COUNT}, not {count}")));
         }
         let record = self.jobs.get(key).map(|r| &**r);
         check_expected(expect, key, record)?;
-        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
+        let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
         if record.is_system() {
             let message = format_args!("{key} is a system job: it has one task on each node that fits");
-            return Err(Refusal::invalid(message)
-                .with_hint("`require` and `tolerate` select its nodes")
-                .into());
+            return Err(Refusal::invalid(message).with_hint("`require` and `tolerate` select its nodes"));
         }
         if record.stopped {
-            return Err(is_stopped(key).into());
+            return Err(is_stopped(key));
         }
         record.check_complete(key)?;
         let has_range = record.count_range().is_some();
@@ -239,19 +224,18 @@ impl Ledger {
         if has_range && count > record.count().max(1) && record.keeps_data() {
             let hint = "if each task should have its own data, replace the range in `count` with a number";
             return Err(Refusal::conflict(
-                    format_args!(
-                        "cannot scale {key} to {count} tasks: it keeps data in volumes, which new tasks would not share"
-                    ),
-                    hint,
-                ).into());
+                format_args!(
+                    "cannot scale {key} to {count} tasks: it keeps data in volumes, which new tasks would not share"
+                ),
+                hint,
+            ));
         }
         if record.stored().is_gang() && record.is_finished() {
             let hint = "change `count` in its file, and run it again";
             return Err(Refusal::conflict(
                 format_args!("cannot scale {key}, because the gang has ended"),
                 hint,
-            )
-            .into());
+            ));
         }
         if count > record.count() && (record.is_finished() || record.count() == 0) {
             record.begin(at);
@@ -273,17 +257,16 @@ impl Ledger {
         at: &Context<'_>,
         key: &JobKey,
         expect: &Expect,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         check_expected(expect, key, self.jobs.get(key).map(|record| &**record))?;
-        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
+        let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
         if record.stopped {
-            return Err(is_stopped(key).into());
+            return Err(is_stopped(key));
         }
         if record.count_range().is_none() {
             let message = format_args!("job {key} cannot scale automatically: its count is not a range");
             return Err(Refusal::invalid(message)
-                .with_hint("give the service a range in its file: count = { min = 1, max = 10 }")
-                .into());
+                .with_hint("give the service a range in its file: count = { min = 1, max = 10 }"));
         }
         let Some(pinned) = record.current_count.take_if(|current| current.pinned) else {
             return Ok(record.answer(false));
@@ -299,42 +282,41 @@ fn check(
     key: &JobKey,
     document: &CurrentDocument,
     images: &BTreeMap<String, String>,
-) -> Result<BTreeMap<String, String>, Rejection> {
+) -> Result<BTreeMap<String, String>, Refusal> {
     let job = document.job()?;
     if job.name != key.name {
         let message =
             format_args!("the document is for the job `{}`, not for `{}`", job.name, excerpt(&key.name));
-        return Err(Refusal::invalid(message).into());
+        return Err(Refusal::invalid(message));
     }
     let resolved = |image: &str| match images.get(image) {
         Some(digest) => Ok((image.into(), digest.clone())),
         None => {
             let image = excerpt(image);
-            Err(Refusal::invalid(format_args!("the image `{image}` was not resolved to a digest")).into())
+            Err(Refusal::invalid(format_args!("the image `{image}` was not resolved to a digest")))
         }
     };
     job.images().into_iter().map(resolved).collect()
 }
 
 /// Compare-and-set: checks that the job has not changed since the client read it.
-fn check_expected(expect: &Expect, key: &JobKey, record: Option<&JobRecord>) -> Result<(), Rejection> {
+fn check_expected(expect: &Expect, key: &JobKey, record: Option<&JobRecord>) -> Result<(), Refusal> {
     match (expect, record) {
         (Expect::Any, _) | (Expect::Absent, None) => Ok(()),
         (Expect::Absent, Some(record)) if record.is_ended() => Ok(()),
         (Expect::Absent, Some(record)) => {
             let message = format_args!("job {key} exists, at version {}", record.version.number);
-            Err(Refusal::conflict(message, "repeat the command, without --create: then it changes the job")
-                .into())
+            Err(Refusal::conflict(message, "repeat the command, without --create: then it changes the job"))
         }
-        (Expect::Stopped { .. }, None) => Err(Rejection::no_job(key)),
+        (Expect::Stopped { .. }, None) => Err(Refusal::no_job(key)),
         (Expect::Stopped { uid }, Some(record)) if record.uid == *uid && record.stopped => {
             record.check_complete(key)
         }
-        (Expect::Stopped { .. }, Some(_)) => Err(changed_since_read(key).into()),
+        (Expect::Stopped { .. }, Some(_)) => Err(changed_since_read(key)),
         (Expect::Version { version, .. }, None) => {
             let message =
                 format_args!("job {key} was read at version {}, but was deleted since", version.number);
-            Err(Refusal::conflict(message, CHANGED_MEANWHILE_HINT).into())
+            Err(Refusal::conflict(message, CHANGED_MEANWHILE_HINT))
         }
         (Expect::Version { uid, version, .. }, Some(record)) if record.uid != *uid => {
             let now = record.version;
@@ -343,17 +325,17 @@ fn check_expected(expect: &Expect, key: &JobKey, record: Option<&JobRecord>) -> 
                 format_version(*version, now),
                 format_version(now, *version)
             );
-            Err(Refusal::conflict(message, CHANGED_MEANWHILE_HINT).into())
+            Err(Refusal::conflict(message, CHANGED_MEANWHILE_HINT))
         }
         (Expect::Version { version, .. }, Some(record)) if record.version != *version => {
             let found = record.version;
             let read = format_version(*version, found);
             let now = format_version(found, *version);
             let message = format_args!("job {key} was read at version {read}, but is at version {now}");
-            Err(Refusal::conflict(message, CHANGED_MEANWHILE_HINT).into())
+            Err(Refusal::conflict(message, CHANGED_MEANWHILE_HINT))
         }
         (Expect::Version { revision: read @ 1.., .. }, Some(record)) if record.revision != *read => {
-            Err(changed_since_read(key).into())
+            Err(changed_since_read(key))
         }
         (Expect::Version { .. }, Some(_)) => Ok(()),
     }
@@ -428,30 +410,17 @@ impl JobRecord {
         Answer::Done { job: Some((self.uid, self.version)), access: None, changed }
     }
 
-    fn has(&self, key: &JobKey, index: u32) -> Result<(), Rejection> {
+    fn has(&self, key: &JobKey, index: u32) -> Result<(), Refusal> {
         let count = self.count();
         if index < count {
             return Ok(());
         }
         let hint = "`covey task ls` lists the tasks";
-        Err(Refusal::not_found(format_args!("job {key} has {count} indexes, no {index}"), hint).into())
+        Err(Refusal::not_found(format_args!("job {key} has {count} indexes, no {index}"), hint))
     }
 }
 
 const CHANGED_MEANWHILE_HINT: &str = "somebody else changed it meanwhile: repeat the command";
-
-impl Rejection {
-    /// The job does not exist.
-    pub(crate) fn no_job(key: &JobKey) -> Rejection {
-        Refusal::no_job(key).into()
-    }
-}
-
-impl From<DocumentError> for Rejection {
-    fn from(error: DocumentError) -> Rejection {
-        Refusal::from(error).into()
-    }
-}
 
 /// The expected present state, for compare-and-set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

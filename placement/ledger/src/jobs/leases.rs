@@ -12,7 +12,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Ledger, Rejection, answer::UNCHANGED, context::Context};
+use crate::{Answer, Ledger, answer::UNCHANGED, context::Context};
 
 /// A fencing token is the cell generation times this factor, plus an entry's index. Both parts stay legible
 /// in decimal.
@@ -114,11 +114,11 @@ impl Ledger {
     /// Makes future tokens exceed those of the cell whose snapshot had `last`, even if that cell kept
     /// running. The current time is added so that they also exceed the tokens of any earlier restore of the
     /// same snapshot.
-    pub(crate) fn continue_tokens_above(&mut self, at: &Context<'_>, last: u64) -> Result<(), Rejection> {
+    pub(crate) fn continue_tokens_above(&mut self, at: &Context<'_>, last: u64) -> Result<(), Refusal> {
         let generation = last / TOKENS_PER_CELL_GENERATION + SKIPPED_GENERATIONS;
         let (Some(first), Some(next)) = (token_with_offset(generation, 0, at.ms), token(at.cell, at.index))
         else {
-            return Err(Refusal::invalid("the snapshot's cell has used up all fencing tokens").into());
+            return Err(Refusal::invalid("the snapshot's cell has used up all fencing tokens"));
         };
         self.fencing_offset = self.fencing_offset.max(first.saturating_sub(next));
         Ok(())

@@ -15,7 +15,7 @@ use model::{
 };
 use serde_json::Value;
 
-use crate::{JobRecord, Ledger, Rejection};
+use crate::{JobRecord, Ledger};
 
 /// Limited because each published port needs a socket and packet rules on every node.
 const MAX_PUBLISHED_IN_CELL: usize = 1_000;
@@ -141,7 +141,7 @@ impl Ledger {
 
     /// Rejects a submission that publishes another job's port, unless that job is stopped. A finished job
     /// keeps its ports, because it can be restarted.
-    pub(crate) fn check_published(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+    pub(crate) fn check_published(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
         let jobs: BTreeMap<&JobKey, &Value> = jobs.iter().copied().collect();
         if !jobs.values().copied().map(StoredJob::new).any(|job| job.has_publish() || job.has_domain()) {
             return Ok(());
@@ -159,7 +159,7 @@ impl Ledger {
                 if port.wants_free_port() {
                     wanting_free_port.push(job);
                 } else if let Some(other) = taken.insert(port.key(), job).filter(|other| *other != job) {
-                    return Err(port_taken(job, &port, other).into());
+                    return Err(port_taken(job, &port, other));
                 }
             }
         }
@@ -172,8 +172,7 @@ impl Ledger {
             return Err(Refusal::conflict(
                 message,
                 "give that job a `domain` instead, or publish another port",
-            )
-            .into());
+            ));
         }
         let mut of_owners = BTreeMap::<&str, usize>::new();
         taken
@@ -185,13 +184,13 @@ impl Ledger {
             true => Ok(()),
             false => Err(Refusal::invalid(format_args!(
                 "a cell can have at most {MAX_PUBLISHED_IN_CELL} published ports, and an owner {MAX_PUBLISHED_OF_OWNER}"
-            )).into()),
+            ))),
         }
     }
 
     /// Rejects publishing a port on which another owner's job listens in the host network. The publisher would get
     /// that job's clients whenever its task is not running.
-    fn check_host_ports(&self, jobs: &BTreeMap<&JobKey, &Value>) -> Result<(), Rejection> {
+    fn check_host_ports(&self, jobs: &BTreeMap<&JobKey, &Value>) -> Result<(), Refusal> {
         for (other, record) in
             self.jobs.iter().filter(|(_, record)| !record.stopped && record.stored().uses_host_network())
         {
@@ -206,7 +205,7 @@ impl Ledger {
                 };
                 for port in StoredJob::new(document).published() {
                     if held.contains(&port.port) && is_new(&port) {
-                        return Err(port_taken(job, &port, other).into());
+                        return Err(port_taken(job, &port, other));
                     }
                 }
             }

@@ -193,11 +193,10 @@ impl JobRecord {
     }
 
     /// Rejects an operation on tasks if the job has a schedule, because only its runs have tasks.
-    pub fn check_has_tasks(&self, key: &JobKey) -> Result<(), Rejection> {
+    pub fn check_has_tasks(&self, key: &JobKey) -> Result<(), Refusal> {
         let Some(_) = self.schedule else { return Ok(()) };
         let hint = format!("`covey show {key}` lists its runs, `covey job trigger {key}` starts one");
-        Err(Refusal::conflict(format_args!("job {key} has a schedule: only its runs have tasks"), &hint)
-            .into())
+        Err(Refusal::conflict(format_args!("job {key} has a schedule: only its runs have tasks"), &hint))
     }
 
     pub(super) fn fail(&mut self, at: &Context<'_>, reason: &BatchFailure) {
@@ -223,12 +222,12 @@ impl Ledger {
         at: &Context<'_>,
         key: &JobKey,
         document: &Value,
-    ) -> Result<Option<ScheduleState>, Rejection> {
+    ) -> Result<Option<ScheduleState>, Refusal> {
         let old = self.jobs.get(key).filter(|record| !record.is_ended());
         let has_schedule = StoredJob::new(document).has_schedule();
         if old.is_some_and(|old| old.schedule.is_some() != has_schedule) {
             let message = format_args!("job {key} cannot get or lose its schedule before it has ended");
-            return Err(Refusal::conflict(message, &format!("`covey stop {key}`, then run it again")).into());
+            return Err(Refusal::conflict(message, &format!("`covey stop {key}`, then run it again")));
         }
         let fast = self
             .jobs_of(&key.owner)
@@ -238,9 +237,7 @@ impl Ledger {
                 "`{}` has {MAX_FAST_SCHEDULES} schedules with intervals below a minute, which is the maximum",
                 excerpt(&key.owner)
             );
-            return Err(
-                Refusal::over_quota(message, "use a longer interval, or a service with a loop").into()
-            );
+            return Err(Refusal::over_quota(message, "use a longer interval, or a service with a loop"));
         }
         Ok(has_schedule.then(|| {
             let mut state = old.and_then(|old| old.schedule.clone()).unwrap_or_default();
@@ -269,8 +266,8 @@ impl Ledger {
                 TimedAction::Skip(times) => self.change_schedule(job, |state| state.skip(times.clone())),
                 TimedAction::Run(time) => match self.start_run(&Context { part, ..*at }, job, time, false) {
                     Ok(_) => self.change_schedule(job, |state| state.until_ms = time.ms),
-                    Err(rejection) => {
-                        let reason = SkipCause::Rejected(rejection);
+                    Err(refusal) => {
+                        let reason = SkipCause::Rejected(refusal.into());
                         let skipped = Skipped { first_ms: time.ms, last_ms: time.ms, reason };
                         self.change_schedule(job, |state| state.skip(skipped));
                     }
@@ -287,7 +284,7 @@ impl Ledger {
         at: &Context<'_>,
         key: &JobKey,
         time: &RunTime,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let answer = self.start_run(at, key, time, true)?;
         // Invalidate any step in flight, because it was computed without this run.
         self.jobs.get_mut(key).into_iter().for_each(|record| Arc::make_mut(record).revision += 1);
@@ -301,8 +298,8 @@ impl Ledger {
         key: &JobKey,
         time: &RunTime,
         manual: bool,
-    ) -> Result<Answer, Rejection> {
-        let parent = self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?;
+    ) -> Result<Answer, Refusal> {
+        let parent = self.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?;
         let (Some(state), Some(schedule), false) =
             (&parent.schedule, parent.job()?.timing.schedule.clone(), parent.stopped)
         else {
@@ -311,18 +308,18 @@ impl Ledger {
                 (_, true) => ("has no schedule", "it has ended, and `covey run FILE` runs it again".into()),
                 _ => ("has no schedule", format!("`covey restart {key}` starts its tasks again")),
             };
-            return Err(Refusal::conflict(format_args!("job {key} {state}"), &hint).into());
+            return Err(Refusal::conflict(format_args!("job {key} {state}"), &hint));
         };
         if parent.count() == 0 {
             let message = format_args!("job {key} has a count of 0");
-            return Err(Refusal::conflict(message, "raise it with `covey scale`").into());
+            return Err(Refusal::conflict(message, "raise it with `covey scale`"));
         }
         let open: Vec<_> = self.jobs.range(key.runs()).filter(|(_, run)| !run.is_ended()).collect();
         if let Some((run, _)) =
             open.get(if schedule.overlap == Overlap::Allow { MAX_OPEN_RUNS - 1 } else { 0 })
         {
             let message = format_args!("{run} has not ended, and the job's `overlap` allows no further run");
-            return Err(Refusal::conflict(message, &format!("wait for it, or `covey stop {run}`")).into());
+            return Err(Refusal::conflict(message, &format!("wait for it, or `covey stop {run}`")));
         }
         let number = state.runs + 1;
         let mut run = JobRecord::new(at, run_document(&parent.document).into(), parent.images.clone(), None);

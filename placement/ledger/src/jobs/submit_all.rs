@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Answer, Expect, JobRecord, Ledger, Origin, Rejection, UpdateCause, UpdateState, context::Context,
+    Answer, Expect, JobRecord, Ledger, Origin, UpdateCause, UpdateState, context::Context,
     entry_format::StoredSubmissions, level::LEVEL_2_1, wording::excerpt,
 };
 
@@ -82,7 +82,7 @@ impl Ledger {
         &self,
         jobs: &[(&JobKey, &Value)],
         force: bool,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Refusal> {
         self.check_domains(jobs)?;
         if !force {
             check_contracts(self, jobs)?;
@@ -90,7 +90,7 @@ impl Ledger {
         self.check_published(jobs)
     }
 
-    pub(crate) fn submit_all(&mut self, at: &Context<'_>, new: &Submissions) -> Result<Answer, Rejection> {
+    pub(crate) fn submit_all(&mut self, at: &Context<'_>, new: &Submissions) -> Result<Answer, Refusal> {
         let documents = new.documents();
         self.check_against_others(&documents, new.force)?;
         self.check_allowed(&documents)?;
@@ -109,10 +109,10 @@ impl Ledger {
     }
 
     /// Stores the jobs. After an error, the caller must restore the previous ones.
-    fn submit_each(&mut self, at: &Context<'_>, new: &Submissions) -> Result<Answer, Rejection> {
+    fn submit_each(&mut self, at: &Context<'_>, new: &Submissions) -> Result<Answer, Refusal> {
         let names: BTreeSet<&JobKey> = new.jobs.iter().map(|submission| &submission.job).collect();
         if names.len() < new.jobs.len() {
-            return Err(Refusal::invalid("two of the documents are for the same job").into());
+            return Err(Refusal::invalid("two of the documents are for the same job"));
         }
         let mut changed = false;
         for (part, Submission { job, document, images, expect, origin }) in (0..).zip(&new.jobs) {
@@ -128,14 +128,10 @@ impl Ledger {
             }
             match self.submit(at, job, document, images, expect, new.again) {
                 Ok(answer) => changed |= matches!(answer, Answer::Done { changed: true, .. }),
-                Err(cause) if new.alone => return Err(cause),
-                Err(cause) => {
-                    let refusal = cause.refusal();
-                    return Err(Refusal {
-                        message: format!("{}: {}", excerpt(&job.name), refusal.message),
-                        ..refusal
-                    }
-                    .into());
+                Err(refusal) if new.alone => return Err(refusal),
+                Err(refusal) => {
+                    let message = format!("{}: {}", excerpt(&job.name), refusal.message);
+                    return Err(Refusal { message, ..refusal });
                 }
             }
             if !new.alone
@@ -182,10 +178,7 @@ impl Ledger {
 
     /// Checks that the jobs in each `after` exist and do not form a cycle. `jobs` must not contain
     /// duplicates.
-    pub(crate) fn check_order<'a>(
-        &self,
-        jobs: impl IntoIterator<Item = &'a JobKey>,
-    ) -> Result<(), Rejection> {
+    pub(crate) fn check_order<'a>(&self, jobs: impl IntoIterator<Item = &'a JobKey>) -> Result<(), Refusal> {
         // Number the jobs first, because the search may follow 100,000 edges for each of 1,000 jobs.
         let mut keys: Vec<JobKey> = jobs.into_iter().cloned().collect();
         let mut numbers: BTreeMap<JobKey, usize> = keys.iter().cloned().zip(0..).collect();
@@ -214,14 +207,13 @@ impl Ledger {
                         let message =
                             format_args!("job {job} would wait for itself: {key} must start after it");
                         return Err(Refusal::invalid(message)
-                            .with_hint("remove one of them from `after` or `sidecar_of`")
-                            .into());
+                            .with_hint("remove one of them from `after` or `sidecar_of`"));
                     }
                     if from == start && !self.jobs.contains_key(other) {
                         let message =
                             format_args!("job {job} must start after {other}, which does not exist");
                         let hint = "submit both together: covey run FILE FILE";
-                        return Err(Refusal::invalid(message).with_hint(hint).into());
+                        return Err(Refusal::invalid(message).with_hint(hint));
                     }
                     if !std::mem::replace(&mut seen[to], true) {
                         next.push(to);
@@ -273,7 +265,7 @@ pub(crate) fn after(job: &JobKey, record: &JobRecord) -> Vec<JobKey> {
 }
 
 /// Rejects a submission that drops a contract which another job needs. The refusal names that job.
-fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
     let mut index = None;
     for &(job, document) in jobs {
         let Some(now) = ledger.jobs.get(job).filter(|record| !record.is_ended()) else { continue };
@@ -302,7 +294,7 @@ fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Re
             let message = format_args!("job {other} needs {contract}, which no job would provide any more");
             let hint =
                 "provide both for a while: provides = [\"NAME/2\", \"NAME/3\"]; or `covey run FILE --force`";
-            return Err(Refusal::conflict(message, hint).into());
+            return Err(Refusal::conflict(message, hint));
         }
     }
     Ok(())

@@ -15,7 +15,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::index::Age;
-use crate::{CurrentDocument, JobRecord, Ledger, Rejection};
+use crate::{CurrentDocument, JobRecord, Ledger};
 
 /// How often the ages of all ended jobs are checked.
 pub(crate) const SHRINK_INTERVAL_MS: u64 = 3_600_000;
@@ -62,10 +62,10 @@ impl JobRecord {
     }
 
     /// Rejects an operation that needs the job's document if only a summary is left.
-    pub(crate) fn check_complete(&self, key: &JobKey) -> Result<(), Rejection> {
+    pub(crate) fn check_complete(&self, key: &JobKey) -> Result<(), Refusal> {
         let Some(_) = self.summary else { return Ok(()) };
         let message = format_args!("job {key} has ended, and only its result is kept");
-        Err(Refusal::conflict(message, "`covey run FILE` starts it again").into())
+        Err(Refusal::conflict(message, "`covey run FILE` starts it again"))
     }
 
     fn shrink(&mut self) {

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{gang::GangEnd, record::FinishedRun, submit_all::first_state};
 use crate::{
-    Answer, CurrentDocument, JobRecord, Ledger, NodeUse, Rejection, UnknownFields, VersionRecord,
+    Answer, CurrentDocument, JobRecord, Ledger, NodeUse, UnknownFields, VersionRecord,
     answer::{CHANGED, UNCHANGED},
     context::Context,
 };
@@ -358,7 +358,7 @@ impl JobRecord {
         document: &CurrentDocument,
         images: BTreeMap<String, String>,
         again: bool,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let count = self.count();
         let keeps_count = !self.is_system() && !document.stored().has_count();
         let settings = if keeps_count { document.with_count(count) } else { document.clone() };
@@ -396,7 +396,7 @@ impl JobRecord {
             let number = failed.version.number;
             let why = cause.text();
             let message = format!("this is version {number} of job {key}, which was rolled back: {why}");
-            return Err(Refusal::conflict(message, "`covey run FILE --again` tries it again").into());
+            return Err(Refusal::conflict(message, "`covey run FILE --again` tries it again"));
         }
         let (from, mut given_up) = match open {
             Some((from, _, earlier)) => (Some(from), earlier),

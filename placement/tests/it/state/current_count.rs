@@ -4,7 +4,6 @@ use ledger::{
     Autoscale, BackupStep, Command, Expect, JobRecord, NewQuota, RestorePlan, UpdateStep, UpdateVerb,
 };
 use model::{
-    error::Refusal,
     ids::JobKey,
     job::{Band, scaling::ScaleReason},
     resources::Resources,
@@ -133,7 +132,7 @@ fn a_restored_service_starts_with_the_count_that_it_had() {
 fn a_service_with_a_range_and_data_cannot_be_pinned_above_one_task() {
     let mut world = cell(json!({"count": {"max": 1}, "task.volumes": [{"name": "data", "path": "/data"}]}));
     let scale = |count: u32| Command::Scale { job: web(), count, expect: Expect::Any };
-    let refusal = Refusal::from(world.ledger.try_command(0, scale(2)).unwrap_err());
+    let refusal = world.ledger.try_command(0, scale(2)).unwrap_err();
     assert!(refusal.message.contains("keeps data in volumes"), "{refusal:?}");
     world.entry(scale(0));
     world.entry(scale(1));

@@ -219,7 +219,7 @@ fn a_name_stays_taken_while_another_job_allows_it() {
         uses: 1,
         ttl_ms: 9,
     };
-    let refusal = world.ledger.clone().try_command(0, token.clone()).unwrap_err().refusal();
+    let refusal = world.ledger.clone().try_command(0, token.clone()).unwrap_err();
     assert!(refusal.hint.unwrap().ends_with("`allow` in ann/web"));
     world.submit("ann", "web", json!({}));
     world.ledger.try_command(0, token).unwrap();

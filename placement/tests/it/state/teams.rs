@@ -35,7 +35,7 @@ fn token_for_team() -> Command {
 
 #[track_caller]
 fn assert_rejected(world: &World, command: Command, expected: &str) {
-    let message = world.ledger.clone().try_command(1_000, command).unwrap_err().refusal().message;
+    let message = world.ledger.clone().try_command(1_000, command).unwrap_err().message;
     assert!(message.contains(expected), "{message}");
 }
 

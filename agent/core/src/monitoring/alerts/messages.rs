@@ -84,7 +84,7 @@ pub fn list(ledger: &Ledger, reader: &Principal, empty: List<AlertItem>) -> Aler
         rule.owner == ROOT && rule.rule.job.is_none() || ledger.may_read(reader, &rule.owner)
     };
     let rule = |ActiveRule { owner, rule, source }| RuleItem {
-        error: ledger.check_rule(&owner, &rule).err().map(|rejection| rejection.to_string()),
+        error: ledger.check_rule(&owner, &rule).err().map(|refusal| refusal.message),
         condition: rule.to_string(),
         owner,
         name: rule.name,

@@ -13,7 +13,6 @@ use api::{
     documents::backups::{PartRestored, Store},
 };
 use ledger::{BackupStep, BackupStore, Command, Entry, RestorePart, SnapshotSchedule};
-use model::error::Refusal;
 
 use super::with_progress;
 use crate::request::{
@@ -35,7 +34,7 @@ pub(crate) async fn try_new(cx: &Context<'_>, backups: &Backups, new: &NewStore,
     let ledger = cx.ledger();
     let command = Command::Backup(BackupStep::Store(None));
     ledger.authorize(&cx.stamp.principal, &command)?;
-    ledger.supports(&Entry::new(None, 0, command)).map_err(Refusal::from)?;
+    ledger.supports(&Entry::new(None, 0, command))?;
     if new.password.0.len() < MIN_PASSWORD_BYTES {
         return Err(
             invalid(format!("the password must have at least {MIN_PASSWORD_BYTES} characters")).into()

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::AlertSettings;
 use crate::{
-    Ledger, ROOT, Rejection,
+    Ledger, ROOT,
     level::{self, LEVEL_2_1},
     wording::excerpt,
 };
@@ -134,7 +134,7 @@ impl Ledger {
     ///
     /// # Errors
     /// Fails if the rule's job does not exist, or lacks the metrics or the domain that the rule needs.
-    pub fn check_rule(&self, owner: &str, rule: &Rule) -> Result<(), Rejection> {
+    pub fn check_rule(&self, owner: &str, rule: &Rule) -> Result<(), Refusal> {
         let Some(name) = &rule.job else { return Ok(()) };
         let job = JobKey { owner: owner.into(), name: name.clone() };
         match self.jobs.get(&job) {
@@ -142,17 +142,17 @@ impl Ledger {
                 let names: Vec<&str> = self.jobs_of(owner).map(|(key, _)| key.name.as_str()).collect();
                 let hint = nearest(name, &names).map(|near| format!("did you mean `{near}`?"));
                 let hint = hint.as_deref().unwrap_or("run the job first, or put the rule into its file");
-                Err(Refusal::not_found(about_job(&rule.name, &job, "does not exist"), hint).into())
+                Err(Refusal::not_found(about_job(&rule.name, &job, "does not exist"), hint))
             }
             Some(record)
                 if rule.is_about_metric() && !record.is_ended() && !has_metrics(&record.document) =>
             {
                 let hint = "add this below its [task]: metrics = { http = \"/metrics\", port = \"http\" }";
-                Err(Refusal::invalid(about_job(&rule.name, &job, "has no metrics")).with_hint(hint).into())
+                Err(Refusal::invalid(about_job(&rule.name, &job, "has no metrics")).with_hint(hint))
             }
             Some(record) if rule.is_about_proxy() && !record.is_ended() && !record.stored().has_domain() => {
                 let hint = "`errors` and `latency` count only requests through the proxy";
-                Err(Refusal::invalid(about_job(&rule.name, &job, "has no domain")).with_hint(hint).into())
+                Err(Refusal::invalid(about_job(&rule.name, &job, "has no domain")).with_hint(hint))
             }
             Some(_) => Ok(()),
         }
@@ -163,7 +163,7 @@ impl Ledger {
         to: &mut AlertSettings,
         owner: &str,
         rules: &[Rule],
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Refusal> {
         if rules.is_empty() {
             return Ok(());
         }
@@ -171,8 +171,7 @@ impl Ledger {
             return Err(Refusal::invalid(format_args!(
                 "`{}` cannot own a rule",
                 excerpt(owner).escape_debug()
-            ))
-            .into());
+            )));
         }
         let before: usize = to.rules.values().map(BTreeMap::len).sum();
         let own = to.rules.entry(owner.into()).or_default();
@@ -200,11 +199,11 @@ impl Ledger {
         } else {
             return Ok(());
         };
-        Err(reason.into())
+        Err(reason)
     }
 }
 
-pub(super) fn remove(from: &mut AlertSettings, owner: &str, name: &str) -> Result<(), Rejection> {
+pub(super) fn remove(from: &mut AlertSettings, owner: &str, name: &str) -> Result<(), Refusal> {
     let own = from.rules.entry(owner.into()).or_default();
     if is_default(owner, name) {
         own.insert(name.into(), None);
@@ -212,7 +211,7 @@ pub(super) fn remove(from: &mut AlertSettings, owner: &str, name: &str) -> Resul
         let owner = excerpt(owner);
         let name = excerpt(name);
         let hint = "`covey cell alert ls` lists the rules; to remove a job's own rule, edit the job file";
-        return Err(Refusal::not_found(format_args!("`{owner}` has set no rule `{name}`"), hint).into());
+        return Err(Refusal::not_found(format_args!("`{owner}` has set no rule `{name}`"), hint));
     }
     from.rules.retain(|_, own| !own.is_empty());
     Ok(())

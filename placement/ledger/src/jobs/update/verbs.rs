@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Update, UpdateCause, UpdateState};
-use crate::{Answer, JobRecord, Ledger, Rejection, context::Context, jobs::submit_all::first_state};
+use crate::{Answer, JobRecord, Ledger, context::Context, jobs::submit_all::first_state};
 
 /// A user's command for an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display, JsonSchema)]
@@ -37,13 +37,13 @@ impl Ledger {
         at: &Context<'_>,
         key: &JobKey,
         verb: UpdateVerb,
-    ) -> Result<Answer, Rejection> {
+    ) -> Result<Answer, Refusal> {
         let group = self.open_group(key);
         // Work on a copy, so that a refusal changes nothing.
-        let mut record = JobRecord::clone(self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?);
+        let mut record = JobRecord::clone(self.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?);
         if record.is_ended() {
             let hint = "`covey run FILE` starts it again";
-            return Err(Refusal::conflict(format_args!("job {key} has ended"), hint).into());
+            return Err(Refusal::conflict(format_args!("job {key} has ended"), hint));
         }
         let by = at.by.map_or("covey", |by| by.0.as_str());
         let changed = match (verb, record.open_update().map(|update| update.state)) {
@@ -62,7 +62,7 @@ impl Ledger {
             }
             (_, None) => {
                 let hint = format!("`covey job history {key}` lists its versions and updates");
-                return Err(Refusal::conflict(format_args!("job {key} is not being updated"), &hint).into());
+                return Err(Refusal::conflict(format_args!("job {key} is not being updated"), &hint));
             }
             (verb, Some(state)) => record.steer(at, key, verb, state)?,
         };
@@ -83,12 +83,10 @@ impl Ledger {
 impl JobRecord {
     /// Finds the rollback target: version number `to`, or the previous version. Fails if the target never had
     /// a ready task.
-    pub(crate) fn version_that_ran(&self, key: &JobKey, to: Option<u64>) -> Result<Version, Rejection> {
+    pub(crate) fn version_that_ran(&self, key: &JobKey, to: Option<u64>) -> Result<Version, Refusal> {
         if self.stored().is_alloc_set() {
             let message = format_args!("{key} is an alloc set, which has no rollback");
-            return Err(
-                Refusal::conflict(message, "run its earlier file, or change it with `covey set`").into()
-            );
+            return Err(Refusal::conflict(message, "run its earlier file, or change it with `covey set`"));
         }
         let mut newest_first = self.versions.iter().rev();
         // The version with the next lower number may have been rolled back before this update.
@@ -111,7 +109,7 @@ impl JobRecord {
                 no_rollback(key, &format!("job {key} has no earlier version that ever had a ready task"))
             }
         };
-        Err(reason.into())
+        Err(reason)
     }
 
     /// Rolls back to an earlier version, without stages. Returns false if the job already has that version.
@@ -121,7 +119,7 @@ impl JobRecord {
         key: &JobKey,
         to: Option<u64>,
         by: &str,
-    ) -> Result<bool, Rejection> {
+    ) -> Result<bool, Refusal> {
         let version = self.version_that_ran(key, to)?;
         let present = self.version;
         if version == present {
@@ -144,7 +142,7 @@ impl JobRecord {
         key: &JobKey,
         verb: UpdateVerb,
         state: UpdateState,
-    ) -> Result<bool, Rejection> {
+    ) -> Result<bool, Refusal> {
         let stages = self.job().map_or(0, |job| job.update.stages.len()) as u32;
         let Some(update) = self.update.as_mut() else { return Ok(false) };
         match (verb, state) {
@@ -156,9 +154,7 @@ impl JobRecord {
             (UpdateVerb::Promote, _) if update.stage < stages => update.stage += 1,
             (UpdateVerb::Promote, _) => {
                 let message = format_args!("the update of job {key} has no stage left to pass");
-                return Err(
-                    Refusal::conflict(message, "the remaining tasks are updated automatically").into()
-                );
+                return Err(Refusal::conflict(message, "the remaining tasks are updated automatically"));
             }
             _ => return Ok(false),
         }

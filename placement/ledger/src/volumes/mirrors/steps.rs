@@ -11,7 +11,7 @@ use model::{
 
 use super::{MAX_MIRRORS, MAX_TENANT_MIRRORS, Mirror, MirrorChange, MirrorStep, Pair, PairChange, Verified};
 use crate::{
-    Answer, Ledger, Rejection, VolumeCopy, VolumeRecord,
+    Answer, Ledger, VolumeCopy, VolumeRecord,
     answer::{CHANGED, UNCHANGED},
     context::Context,
 };
@@ -22,12 +22,11 @@ const MAX_DISCARDS: usize = 10 * MAX_MIRRORS;
 const LIST_HINT: &str = "`covey volume ls` shows where the copies are";
 
 impl Ledger {
-    pub(crate) fn step_mirror(&mut self, at: &Context<'_>, step: &MirrorStep) -> Result<Answer, Rejection> {
+    pub(crate) fn step_mirror(&mut self, at: &Context<'_>, step: &MirrorStep) -> Result<Answer, Refusal> {
         let is_awaited = step.change.is_by_user() || matches!(step.change, MirrorChange::Create { .. });
         match self.try_mirror_step(at, step) {
-            Ok(answer) => Ok(answer),
-            Err(reason) if is_awaited => Err(reason.into()),
-            Err(_) => Ok(UNCHANGED),
+            Err(_) if !is_awaited => Ok(UNCHANGED),
+            result => result,
         }
     }
 
@@ -237,7 +236,7 @@ impl Ledger {
     }
 
     /// Rejects turning a node into a worker while it has a copy.
-    pub(crate) fn check_holds_no_mirror(&self, node: NodeId) -> Result<(), Rejection> {
+    pub(crate) fn check_holds_no_mirror(&self, node: NodeId) -> Result<(), Refusal> {
         match self.volumes.mirrors().find(|(_, mirror)| mirror.holders().any(|holder| holder == node)) {
             Some((key, _)) => {
                 let node = self.member_name(node);
@@ -248,8 +247,7 @@ impl Ledger {
                     &format!(
                         "drain {node}, and wait until `covey volume ls` shows both copies on other nodes"
                     ),
-                )
-                .into())
+                ))
             }
             None => Ok(()),
         }

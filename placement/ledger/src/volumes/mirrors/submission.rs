@@ -10,7 +10,7 @@ use model::{
 use serde_json::Value;
 
 use super::steps::too_many_mirrors;
-use crate::{JobRecord, Ledger, Rejection};
+use crate::{JobRecord, Ledger};
 
 fn has_copies(document: &Value) -> bool {
     StoredJob::new(document).has_mirrored_volume()
@@ -30,7 +30,7 @@ fn lowers_a_size(before: &Template, after: &Template) -> bool {
 
 impl Ledger {
     /// Checks jobs of one owner that are submitted together.
-    pub(crate) fn check_mirrors(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+    pub(crate) fn check_mirrors(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
         for &(key, document) in jobs.iter().filter(|(_, document)| has_copies(document)) {
             let submitted = JobRecord { document: document.clone().into(), ..JobRecord::default() };
             // The submission itself rejects an invalid document.
@@ -44,21 +44,21 @@ impl Ledger {
     }
 
     /// Reports early what `MirrorChange::Create` would reject.
-    fn check_mirror_count(&self, key: &JobKey, job: &Job) -> Result<(), Rejection> {
+    fn check_mirror_count(&self, key: &JobKey, job: &Job) -> Result<(), Refusal> {
         let most = self.max_mirrors(&key.owner);
         let others =
             self.volumes.mirrors().filter(|(held, _)| held.job.owner == key.owner && held.job != *key);
         let own =
             (0..job.max_count()).filter(|index| job.template(*index).container.mirror_bytes().is_some());
         if others.count() + own.take(most + 1).count() > most {
-            return Err(too_many_mirrors(&key.owner, most).into());
+            return Err(too_many_mirrors(&key.owner, most));
         }
         Ok(())
     }
 
     /// Rejects a job whose volumes are smaller than their disk image. An update of a mirrored job is only
     /// checked if it lowers a size, because a rollback or a removed volume leaves the image larger.
-    fn check_image_sizes(&self, key: &JobKey, job: &Job) -> Result<(), Rejection> {
+    fn check_image_sizes(&self, key: &JobKey, job: &Job) -> Result<(), Refusal> {
         let old = self.jobs.get(key).filter(|record| record.stored().has_mirrored_volume());
         let old = old.and_then(|record| record.job().ok());
         for (held, record) in self.volumes.of_job(key).filter(|(held, _)| held.index < job.max_count()) {
@@ -73,15 +73,14 @@ impl Ledger {
                 return Err(Refusal::invalid(format_args!(
                     "the mirrored volumes of {held} cannot shrink below {size}"
                 ))
-                .with_hint("raise their `size`, or delete their data with `covey volume rm`")
-                .into());
+                .with_hint("raise their `size`, or delete their data with `covey volume rm`"));
             }
         }
         Ok(())
     }
 
     /// A task that shares mirrored volumes fails over with them, and would leave its host paths behind.
-    fn check_sharers(&self, owner: &str, submitted: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+    fn check_sharers(&self, owner: &str, submitted: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
         let mut documents: BTreeMap<&JobKey, &Value> = BTreeMap::new();
         for (key, record) in self.jobs_of(owner).filter(|(_, record)| !record.is_ended()) {
             documents.insert(key, &record.document);
@@ -96,8 +95,7 @@ impl Ledger {
                         "{job} has `stay`, but must fail over with the mirrored volumes of {holder}"
                     ),
                     "remove `stay`, or keep that data in a named volume",
-                )
-                .into());
+                ));
             }
         }
         Ok(())
