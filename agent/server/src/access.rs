@@ -20,8 +20,7 @@ use host::clock;
 use crate::{
     https::Site,
     request::{
-        change::ChangeHandler,
-        connection::{Answered, Decided},
+        connection::Answered,
         context::Context,
         handler::{Client, DirectHandler, Responded, StreamHandler},
         read::{Query, ReadHandler, list},
@@ -37,59 +36,11 @@ impl ReadHandler for calls::ListUsers {
     }
 }
 
-impl ChangeHandler for calls::Grant {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        users::grant(cx, &self.principal, &self.give, &self.take).await
-    }
-}
-
-impl ChangeHandler for calls::RemoveUser {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        users::remove_user(cx, &self.principal, self.login.clone()).await
-    }
-}
-
 impl ReadHandler for calls::ListTokens {
     type State = ();
 
     fn query(self, _: &Context<'_>) -> Query<Self::Response> {
         Query::from_ledger(|seen, coverage| Ok(list(seen, coverage, tokens::tokens(&seen.ledger))))
-    }
-}
-
-impl ChangeHandler for calls::CreateToken {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        tokens::create_token(cx, &self.hash, self.role, self.name.clone(), self.uses, self.ttl_ms).await
-    }
-}
-
-impl ChangeHandler for calls::CreateMetricsToken {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        tokens::create_metrics_token(cx, &self.hash, self.ttl_ms).await
-    }
-}
-
-impl ChangeHandler for calls::CreateApiToken {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        tokens::create_api_token(cx, self).await
-    }
-}
-
-impl ChangeHandler for calls::RemoveToken {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        tokens::remove_token(cx, &self.id).await
     }
 }
 
@@ -110,30 +61,6 @@ impl ReadHandler for calls::ListQuotas {
                 Ok(Single { coverage, document })
             })
         })
-    }
-}
-
-impl ChangeHandler for calls::SetQuota {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        quota::set(cx, &self.owner, self.band, self.limits.clone(), self.until_ms, self.force).await
-    }
-}
-
-impl ChangeHandler for calls::RemoveQuota {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        quota::remove(cx, &self.owner, self.band).await
-    }
-}
-
-impl ChangeHandler for calls::SetBounds {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        quota::set_bounds(cx, &self.owner, self.bounds).await
     }
 }
 

@@ -6,11 +6,7 @@ use std::collections::BTreeMap;
 use agent_control::errors::invalid;
 use agent_core::monitoring::alerts::messages;
 use agent_member::{cell::Cell, identity::IdentityHandle, journal::of_cell, secrets};
-use api::{
-    EventRecord,
-    calls::{self, AlertDocument},
-    observe::monitoring::AlertsChanged,
-};
+use api::{EventRecord, calls, observe::monitoring::AlertsChanged};
 use host::{
     budget::{Payer, compute},
     lanes::Lanes,
@@ -44,44 +40,23 @@ impl ChangeHandler for calls::SetAlerts {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        set(cx, self.owner.as_ref(), &self.document).await
+        let owner = self.owner.as_ref();
+        let AlertFile { rules, receivers } =
+            AlertFile::from_document(&self.document.0).map_err(Refusal::from)?;
+        check_within_budget(cx, rules.clone()).await?;
+        let sealed =
+            receivers.into_iter().map(|new| Ok((new.name.clone(), seal(cx.cell, cx.identity, new)?)));
+        let receivers: BTreeMap<String, Receiver> = sealed.collect::<Result<_, Refusal>>()?;
+        let rule_names = rules.iter().map(|rule| rule.name.clone()).collect();
+        let receiver_names = receivers.keys().cloned().collect();
+        change(
+            cx,
+            Monitoring::Set { owner: owner_of(&cx.stamp, owner)?, rules, receivers },
+            rule_names,
+            receiver_names,
+        )
+        .await
     }
-}
-
-impl ChangeHandler for calls::RemoveRule {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        remove_rule(cx, cx.key(&self.rule)).await
-    }
-}
-
-impl ChangeHandler for calls::RemoveReceiver {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        remove_receiver(cx, &self.name).await
-    }
-}
-
-pub(crate) async fn set(
-    cx: &Context<'_>,
-    owner: Option<&String>,
-    document: &AlertDocument,
-) -> Decided<AlertsChanged> {
-    let AlertFile { rules, receivers } = AlertFile::from_document(&document.0).map_err(Refusal::from)?;
-    check_within_budget(cx, rules.clone()).await?;
-    let sealed = receivers.into_iter().map(|new| Ok((new.name.clone(), seal(cx.cell, cx.identity, new)?)));
-    let receivers: BTreeMap<String, Receiver> = sealed.collect::<Result<_, Refusal>>()?;
-    let rule_names = rules.iter().map(|rule| rule.name.clone()).collect();
-    let receiver_names = receivers.keys().cloned().collect();
-    change(
-        cx,
-        Monitoring::Set { owner: owner_of(&cx.stamp, owner)?, rules, receivers },
-        rule_names,
-        receiver_names,
-    )
-    .await
 }
 
 /// Runs [`check_rules`] in the caller's lane, because a request can contain thousands of regular expressions.
@@ -133,13 +108,23 @@ fn seal(
     Ok(Receiver { kind, url, origin: parsed.origin().ascii_serialization(), owners, index: 0 })
 }
 
-pub(crate) async fn remove_rule(cx: &Context<'_>, JobKey { owner, name }: JobKey) -> Decided<AlertsChanged> {
-    let rules = vec![name.clone()];
-    change(cx, Monitoring::RemoveRule { owner, name }, rules, Vec::new()).await
+impl ChangeHandler for calls::RemoveRule {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let JobKey { owner, name } = cx.key(&self.rule);
+        let rules = vec![name.clone()];
+        change(cx, Monitoring::RemoveRule { owner, name }, rules, Vec::new()).await
+    }
 }
 
-pub(crate) async fn remove_receiver(cx: &Context<'_>, name: &str) -> Decided<AlertsChanged> {
-    change(cx, Monitoring::RemoveReceiver { name: name.into() }, Vec::new(), vec![name.into()]).await
+impl ChangeHandler for calls::RemoveReceiver {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let name = self.name.as_str();
+        change(cx, Monitoring::RemoveReceiver { name: name.into() }, Vec::new(), vec![name.into()]).await
+    }
 }
 
 /// Commits the change of the rules and receivers with these names, and records its event.

@@ -10,7 +10,6 @@ mod upgrades;
 use agent_control::{
     doctor::tolerance,
     recovery::{Recovery, recover, trust},
-    upgrades::Upgrades,
 };
 use api::{calls, documents::Single};
 use ledger::Command;
@@ -18,11 +17,11 @@ use model::error::Refusal;
 
 use crate::request::{
     change::ChangeHandler,
-    connection::{Decided, Incoming, Out},
+    connection::Decided,
     context::Context,
     encoded::Encoded,
     gather,
-    handler::{Client, DirectHandler, Responded, UploadHandler},
+    handler::{Client, DirectHandler, Responded},
     read::{Query, ReadHandler},
 };
 
@@ -66,14 +65,6 @@ impl ChangeHandler for calls::SetCell {
     }
 }
 
-impl ChangeHandler for calls::Rotate {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        rotation::change(cx, self.step).await
-    }
-}
-
 impl DirectHandler for calls::ShowRotation {
     type State = ();
 
@@ -111,36 +102,6 @@ impl DirectHandler for calls::Trust {
 
     async fn respond(self, _: &Context<'_>, recovery: &Recovery, _: Client<'_>) -> Responded<Self> {
         Ok(trust(recovery, self.address, self.fingerprint, self.secret).await?)
-    }
-}
-
-impl ChangeHandler for calls::Resolve {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        recovery::declare_off(cx, &self.names).await
-    }
-}
-
-impl ChangeHandler for calls::ControlUpgrade {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        upgrades::decide(cx, &self.step).await
-    }
-}
-
-impl UploadHandler for calls::UploadBinary {
-    type State = Upgrades;
-
-    async fn receive(
-        self,
-        cx: &Context<'_>,
-        upgrades: &Upgrades,
-        read: Incoming<'_>,
-        out: &mut Out,
-    ) -> Responded<Self> {
-        upgrades::upload(cx.cell, upgrades, &self.digest, self.bytes, read, out).await
     }
 }
 

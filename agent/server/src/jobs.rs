@@ -216,14 +216,6 @@ impl ChangeHandler for calls::Stop {
     }
 }
 
-impl ChangeHandler for calls::Start {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        start::task(cx, cx.key(&self.job), self.index).await
-    }
-}
-
 impl ChangeHandler for calls::StartAll {
     type State = ();
 
@@ -252,43 +244,11 @@ impl ChangeHandler for calls::Restart {
     }
 }
 
-impl ChangeHandler for calls::Scale {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        lifecycle::scale(cx, cx.key(&self.job), self.count, self.read).await
-    }
-}
-
-impl ChangeHandler for calls::UnpinCount {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        lifecycle::unpin(cx, cx.key(&self.job), self.read).await
-    }
-}
-
 impl ChangeHandler for calls::DeleteJob {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let job = cx.key(&self.job);
         lifecycle::commit_change(cx, Command::Delete { job: job.clone() }, job, "deleted", "deleted it").await
-    }
-}
-
-impl ChangeHandler for calls::Trigger {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        lifecycle::trigger(cx, cx.key(&self.job)).await
-    }
-}
-
-impl ChangeHandler for calls::ControlUpdate {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        lifecycle::update(cx, cx.key(&self.job), self.verb).await
     }
 }

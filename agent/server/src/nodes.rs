@@ -23,8 +23,7 @@ use oci::cgroup::Tree;
 use tokio::sync::Notify;
 
 use crate::request::{
-    change::ChangeHandler,
-    connection::{Answered, Decided},
+    connection::Answered,
     context::Context,
     handler::{Client, DirectHandler, Responded, StreamHandler},
     read::{Query, ReadHandler, list},
@@ -81,51 +80,11 @@ impl ReadHandler for calls::SummarizeNode {
     }
 }
 
-impl DirectHandler for calls::Invite {
-    type State = Nodes;
-
-    async fn respond(self, _: &Context<'_>, nodes: &Nodes, client: Client<'_>) -> Responded<Self> {
-        invite::invite(&nodes.cell, &self.address, client.out).await
-    }
-}
-
-impl ChangeHandler for calls::Label {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        roster::label(cx, &self.node, self.labels.clone()).await
-    }
-}
-
-impl ChangeHandler for calls::Drain {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        roster::drain(cx, &self.node, self.on, self.leaves, self.deadline_ms).await
-    }
-}
-
-impl ChangeHandler for calls::RemoveNode {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        roster::remove(cx, &self.node, self.leaves, self.force).await
-    }
-}
-
 impl DirectHandler for calls::PruneNode {
     type State = Nodes;
 
     async fn respond(self, _: &Context<'_>, nodes: &Nodes, _: Client<'_>) -> Responded<Self> {
         Ok(orphans::prune(nodes, self.node.as_deref()).await?)
-    }
-}
-
-impl ChangeHandler for calls::ChangeWorker {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        workers::change(cx, &self.node, &self.change).await
     }
 }
 
@@ -139,13 +98,5 @@ impl StreamHandler<()> for calls::Leave {
         out: &mut Sink<'_, Self::Response, ()>,
     ) -> Answered {
         leave::leave(cx, nodes, self.deadline_ms, out).await
-    }
-}
-
-impl DirectHandler for calls::ShutDownNode {
-    type State = Nodes;
-
-    async fn respond(self, _: &Context<'_>, nodes: &Nodes, client: Client<'_>) -> Responded<Self> {
-        shutdown::shut_down(nodes, client.out).await
     }
 }

@@ -7,9 +7,9 @@ pub(crate) mod sql;
 mod traffic;
 
 use agent_node::observe::metrics::task_metrics::Scraper;
-use api::{EventRecord, calls, observe::sql::ExportPart};
+use api::{EventRecord, calls};
 
-use self::{cell_history::Queries, sql::Statements};
+use self::cell_history::Queries;
 use crate::request::{
     connection::{Answered, Out},
     context::Context,
@@ -43,48 +43,11 @@ impl DirectHandler for calls::ShowUsage {
     }
 }
 
-impl DirectHandler for calls::ShowSeries {
-    type State = Queries;
-
-    async fn respond(self, cx: &Context<'_>, queries: &Queries, _: Client<'_>) -> Responded<Self> {
-        Ok(cell_history::series(cx, queries, self.query).await?)
-    }
-}
-
-impl DirectHandler for calls::ShowPastUsage {
-    type State = Queries;
-
-    async fn respond(self, cx: &Context<'_>, queries: &Queries, _: Client<'_>) -> Responded<Self> {
-        Ok(cell_history::usage_since(cx, queries, self.query).await?)
-    }
-}
-
-impl DirectHandler for calls::Sql {
-    type State = Statements;
-
-    async fn respond(self, cx: &Context<'_>, statements: &Statements, client: Client<'_>) -> Responded<Self> {
-        sql::sql(cx, statements, self.statement, client.out).await
-    }
-}
-
 impl DirectHandler for calls::ListTables {
     type State = ();
 
     async fn respond(self, _: &Context<'_>, _: &(), _: Client<'_>) -> Responded<Self> {
         Ok(query::catalog())
-    }
-}
-
-impl StreamHandler<ExportPart> for calls::Export {
-    type State = Statements;
-
-    async fn stream(
-        self,
-        cx: &Context<'_>,
-        statements: &Statements,
-        out: &mut Sink<'_, Self::Response, ExportPart>,
-    ) -> Answered {
-        sql::export(cx, statements, self.statement, out).await
     }
 }
 

@@ -25,7 +25,7 @@ use crate::{
     request::{
         connection::{Answered, Out},
         context::Context,
-        handler::{Client, DirectHandler, Responded, StreamHandler},
+        handler::StreamHandler,
         read::{self, Query, ReadHandler, list, no_such_task},
         sink::Sink,
     },
@@ -107,13 +107,5 @@ impl StreamHandler<()> for calls::Logs {
         let run = cx.forwarded.run.as_ref().and_then(|run| run.parse().ok());
         let wanted = reader::Wanted { follow, previous, tail, from, since_ms, run };
         reader::stream(tasks, task, &wanted, &mut None, out).await
-    }
-}
-
-impl DirectHandler for calls::StopHere {
-    type State = Tasks;
-
-    async fn respond(self, cx: &Context<'_>, tasks: &Tasks, client: Client<'_>) -> Responded<Self> {
-        stop_here::stop(cx, tasks, cx.key(&self.job), self.index, client.out).await
     }
 }

@@ -3,19 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_member::journal::of_cell;
-use api::documents::cell::{Bounds, Quota, QuotaChange};
+use api::{
+    calls,
+    documents::cell::{Bounds, Quota, QuotaChange},
+};
 use host::clock;
-use ledger::{Command, Ledger, NewBounds, NewQuota, access::grants};
+use ledger::{Command, Ledger, NewQuota, access::grants};
 use model::{
     ceilings::{CeilingName, Ceilings},
     error::Refusal,
     ids::Principal,
     job::Band,
-    resources::Resources,
 };
 use serde_json::json;
 
-use crate::request::{connection::Decided, context::Context, forward::ForwardError};
+use crate::request::{change::ChangeHandler, connection::Decided, context::Context, forward::ForwardError};
 
 /// Lists all quotas with their current usage.
 pub(crate) fn list(ledger: &Ledger) -> Vec<Quota> {
@@ -59,19 +61,24 @@ fn bounds(ledger: &Ledger, owner: &str) -> Bounds {
     }
 }
 
-pub(crate) async fn set_bounds(cx: &Context<'_>, owner: &str, new: NewBounds) -> Decided<Bounds> {
-    check_owner(&cx.ledger(), owner)?;
-    // The limit for images also applies to an admin's API tokens.
-    let for_tenants = new.ceilings.without(CeilingName::NodeImages);
-    if !model::is_default(&for_tenants) && cx.ledger().ceilings_of(owner).is_none() {
-        let message = format!(
-            "`{owner}` is an admin, and admins have no quotas on nodes or for backups, \
-             except node-images for their API tokens"
-        );
-        return Err(Refusal::invalid(message).into());
+impl ChangeHandler for calls::SetBounds {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let owner = self.owner.as_str();
+        check_owner(&cx.ledger(), owner)?;
+        // The limit for images also applies to an admin's API tokens.
+        let for_tenants = self.bounds.ceilings.without(CeilingName::NodeImages);
+        if !model::is_default(&for_tenants) && cx.ledger().ceilings_of(owner).is_none() {
+            let message = format!(
+                "`{owner}` is an admin, and admins have no quotas on nodes or for backups, \
+                 except node-images for their API tokens"
+            );
+            return Err(Refusal::invalid(message).into());
+        }
+        cx.propose(Command::SetBounds { owner: owner.into(), bounds: self.bounds }).await?;
+        Ok(bounds(&cx.ledger(), owner))
     }
-    cx.propose(Command::SetBounds { owner: owner.into(), bounds: new }).await?;
-    Ok(bounds(&cx.ledger(), owner))
 }
 
 /// Returns whether `name` is a team: it is not a user, but it owns jobs or some user may submit jobs for it.
@@ -100,28 +107,31 @@ pub(super) fn check_owner(ledger: &Ledger, owner: &str) -> Result<(), Refusal> {
     Err(Refusal::not_found(format_args!("this cell has no user or team `{owner}`"), &hint))
 }
 
-pub(crate) async fn set(
-    cx: &Context<'_>,
-    owner: &str,
-    band: Band,
-    limits: Resources,
-    until_ms: Option<u64>,
-    force: bool,
-) -> Decided<QuotaChange> {
-    check_owner(&cx.ledger(), owner)?;
-    let seen = cx.placer.read(|core| core.view().map(|(_, view)| view.capacity())).await;
-    let Some(capacity) = seen.flatten() else {
-        return Err(ForwardError::NotReady("no active placer knows the cell's capacity".into()));
-    };
-    let text = format!("{} set the {band} quota of {owner} to {}", cx.by(), json!(limits));
-    let quota = NewQuota { limits, until_ms, force, capacity };
-    let command = Command::SetQuota { owner: owner.into(), band, quota };
-    let changed = cx.commit(command, of_cell("quota_set", text)).await?;
-    Ok(QuotaChange { owner: owner.into(), band: band.into(), changed })
+impl ChangeHandler for calls::SetQuota {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let calls::SetQuota { owner, band, limits, until_ms, force } = self.clone();
+        check_owner(&cx.ledger(), &owner)?;
+        let seen = cx.placer.read(|core| core.view().map(|(_, view)| view.capacity())).await;
+        let Some(capacity) = seen.flatten() else {
+            return Err(ForwardError::NotReady("no active placer knows the cell's capacity".into()));
+        };
+        let text = format!("{} set the {band} quota of {owner} to {}", cx.by(), json!(limits));
+        let quota = NewQuota { limits, until_ms, force, capacity };
+        let command = Command::SetQuota { owner: owner.clone(), band, quota };
+        let changed = cx.commit(command, of_cell("quota_set", text)).await?;
+        Ok(QuotaChange { owner, band: band.into(), changed })
+    }
 }
 
-pub(crate) async fn remove(cx: &Context<'_>, owner: &str, band: Band) -> Decided<QuotaChange> {
-    let (_, changed) = cx.propose(Command::RemoveQuota { owner: owner.into(), band }).await?;
-    cx.record(of_cell("quota_set", format!("{} removed the {band} quota of {owner}", cx.by())));
-    Ok(QuotaChange { owner: owner.into(), band: band.into(), changed })
+impl ChangeHandler for calls::RemoveQuota {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let calls::RemoveQuota { owner, band } = self.clone();
+        let (_, changed) = cx.propose(Command::RemoveQuota { owner: owner.clone(), band }).await?;
+        cx.record(of_cell("quota_set", format!("{} removed the {band} quota of {owner}", cx.by())));
+        Ok(QuotaChange { owner, band: band.into(), changed })
+    }
 }

@@ -4,20 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use agent_control::errors::invalid;
 use agent_core::{explain::documents, network::domains::admission};
-use agent_member::{cell::Cell, identity::IdentityHandle, journal::of_cell, secrets};
+use agent_member::{journal::of_cell, secrets};
 use api::{
-    EventRecord, Secret, calls,
+    EventRecord, calls,
     documents::{
-        Coverage, List,
+        Coverage,
         secrets::{KnownSecret, SecretChanged},
     },
 };
 use host::clock;
 use ledger::{Command, Ledger, SecretKey};
-use model::{
-    error::{ErrorCode, Refusal},
-    ids::Principal,
-};
+use model::error::{ErrorCode, Refusal};
 use tokio::task::spawn_blocking;
 
 use crate::request::{
@@ -27,45 +24,21 @@ use crate::request::{
     handler::{Client, DirectHandler, Responded},
 };
 
-impl DirectHandler for calls::ListSecrets {
-    type State = ();
-
-    async fn respond(self, cx: &Context<'_>, _: &(), _: Client<'_>) -> Responded<Self> {
-        Ok(list(cx.cell, cx.identity, cx.stamp.principal.clone()).await?)
-    }
-}
-
 impl ChangeHandler for calls::SetSecret {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        set(cx, cx.key(&self.secret), &self.value, self.by_run).await
+        let key = cx.key(&self.secret);
+        let value = self.value.decode().ok_or_else(|| invalid("the value is not base64"))?;
+        crate::jobs::route_secrets::check_new_certificate(&cx.ledger(), &key, &value)?;
+        admission::check_new_secret(&cx.ledger(), &key, &value)?;
+        check_variables(&cx.ledger(), &key, &value)?;
+        // Propose the change even if the value looks unchanged here, because this node may no longer be the
+        // placer.
+        let command = secrets::change(cx.cell, cx.identity, key.clone(), &value, self.by_run)?;
+        let (_, changed) = cx.propose(command).await?;
+        Ok(record_secret_change(cx, key, changed))
     }
-}
-
-impl ChangeHandler for calls::RemoveSecret {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        remove(cx, cx.key(&self.secret)).await
-    }
-}
-
-pub(crate) async fn set(
-    cx: &Context<'_>,
-    key: SecretKey,
-    value: &Secret,
-    by_run: bool,
-) -> Decided<SecretChanged> {
-    let value = value.decode().ok_or_else(|| invalid("the value is not base64"))?;
-    crate::jobs::route_secrets::check_new_certificate(&cx.ledger(), &key, &value)?;
-    admission::check_new_secret(&cx.ledger(), &key, &value)?;
-    check_variables(&cx.ledger(), &key, &value)?;
-    // Propose the change even if the value looks unchanged here, because this node may no longer be the
-    // placer.
-    let command = secrets::change(cx.cell, cx.identity, key.clone(), &value, by_run)?;
-    let (_, changed) = cx.propose(command).await?;
-    Ok(record_secret_change(cx, key, changed))
 }
 
 /// Rejects a new value that cannot be passed to a job as an environment variable. The job's tasks would be
@@ -95,9 +68,14 @@ fn check_variables(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(),
     Ok(())
 }
 
-pub(crate) async fn remove(cx: &Context<'_>, key: SecretKey) -> Decided<SecretChanged> {
-    let (_, changed) = cx.propose(Command::RemoveSecret { secret: key.clone() }).await?;
-    Ok(record_secret_change(cx, key, changed))
+impl ChangeHandler for calls::RemoveSecret {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let key = cx.key(&self.secret);
+        let (_, changed) = cx.propose(Command::RemoveSecret { secret: key.clone() }).await?;
+        Ok(record_secret_change(cx, key, changed))
+    }
 }
 
 /// Records the event and builds the response.
@@ -114,38 +92,41 @@ fn record_secret_change(cx: &Context<'_>, key: SecretKey, changed: bool) -> Secr
     SecretChanged { owner: key.owner, name: key.name, version, changed }
 }
 
-/// Lists, from this node's ledger, the secrets of every owner whose jobs `reader` may see.
-pub(crate) async fn list(
-    cell: &Cell,
-    identity: &IdentityHandle,
-    reader: Principal,
-) -> Result<List<KnownSecret>, Refusal> {
-    cell.catch_up().await;
-    let ledger = cell.state();
-    let who = identity.clone();
-    // This parses job documents, so it runs on a blocking thread.
-    let items = spawn_blocking(move || {
-        let mut jobs: BTreeMap<SecretKey, BTreeSet<String>> = BTreeMap::new();
-        for (job, record) in ledger.jobs.iter().filter(|(job, _)| ledger.may_read_job(&reader, job)) {
-            for name in record.needed_secrets() {
-                jobs.entry(SecretKey { owner: job.owner.clone(), name }).or_default().insert(job.base().name);
+impl DirectHandler for calls::ListSecrets {
+    type State = ();
+
+    /// Lists, from this node's ledger, the secrets of every owner whose jobs the caller may see.
+    async fn respond(self, cx: &Context<'_>, _: &(), _: Client<'_>) -> Responded<Self> {
+        let reader = cx.stamp.principal.clone();
+        cx.cell.catch_up().await;
+        let ledger = cx.ledger();
+        let who = cx.identity.clone();
+        // This parses job documents, so it runs on a blocking thread.
+        let items = spawn_blocking(move || {
+            let mut jobs: BTreeMap<SecretKey, BTreeSet<String>> = BTreeMap::new();
+            for (job, record) in ledger.jobs.iter().filter(|(job, _)| ledger.may_read_job(&reader, job)) {
+                for name in record.needed_secrets() {
+                    jobs.entry(SecretKey { owner: job.owner.clone(), name })
+                        .or_default()
+                        .insert(job.base().name);
+                }
             }
-        }
-        let readable = ledger.secrets.iter().filter(|(key, _)| ledger.may_list_secret(&reader, key));
-        let items = readable.map(|(key, record)| KnownSecret {
-            jobs: jobs.remove(&key).into_iter().flatten().collect(),
-            owner: key.owner,
-            name: key.name,
-            version: record.version,
-            bytes: record.bytes,
-            set: clock::rfc3339(record.at_ms),
-            by: record.by.clone().map(|by| by.0),
-            by_run: record.by_run,
-            lost: secrets::is_value_lost(&who, &record.sealed),
+            let readable = ledger.secrets.iter().filter(|(key, _)| ledger.may_list_secret(&reader, key));
+            let items = readable.map(|(key, record)| KnownSecret {
+                jobs: jobs.remove(&key).into_iter().flatten().collect(),
+                owner: key.owner,
+                name: key.name,
+                version: record.version,
+                bytes: record.bytes,
+                set: clock::rfc3339(record.at_ms),
+                by: record.by.clone().map(|by| by.0),
+                by_run: record.by_run,
+                lost: secrets::is_value_lost(&who, &record.sealed),
+            });
+            items.collect::<Vec<_>>()
         });
-        items.collect::<Vec<_>>()
-    });
-    let items = items.await.map_err(|error| Refusal::new(ErrorCode::Internal, error, None))?;
-    let stale = !cell.placer().is_some_and(|placer| cell.peers.is_alive(placer));
-    Ok(documents::list(clock::now().wall_ms, Coverage { stale, ..Coverage::default() }, items))
+        let items = items.await.map_err(|error| Refusal::new(ErrorCode::Internal, error, None))?;
+        let stale = !cx.cell.placer().is_some_and(|placer| cx.cell.peers.is_alive(placer));
+        Ok(documents::list(clock::now().wall_ms, Coverage { stale, ..Coverage::default() }, items))
+    }
 }

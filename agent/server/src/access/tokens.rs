@@ -18,6 +18,7 @@ use model::error::Refusal;
 use super::quota;
 use crate::request::{
     audit::short_hash,
+    change::ChangeHandler,
     connection::Decided,
     context::{Context, owner_of},
 };
@@ -28,81 +29,91 @@ pub(crate) fn token_expiry(ledger: &Ledger, hash: &str, ttl_ms: u64) -> String {
     clock::rfc3339(expires_ms.unwrap_or(clock::now().wall_ms.saturating_add(ttl_ms)))
 }
 
-/// `covey cell token`.
-pub(crate) async fn create_token(
-    cx: &Context<'_>,
-    hash: &str,
-    role: Role,
-    name: Option<String>,
-    uses: u32,
-    ttl_ms: u64,
-) -> Decided<Token> {
-    if let Some(name) = &name {
-        check_volumes(cx.cell, cx.placer, name).await?;
+impl ChangeHandler for calls::CreateToken {
+    type State = ();
+
+    /// `covey cell token`.
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let calls::CreateToken { hash, role, name, uses, ttl_ms } = self.clone();
+        if let Some(name) = &name {
+            check_volumes(cx.cell, cx.placer, name).await?;
+        }
+        let by = cx.by();
+        let command = Command::Token { hash: hash.clone(), role, name: name.clone(), uses, ttl_ms };
+        let (_, changed) = cx.propose(command).await?;
+        let ledger = cx.ledger();
+        let expires = token_expiry(&ledger, &hash, ttl_ms);
+        if changed {
+            let whom = name.as_deref().map(|name| format!(" for {name}")).unwrap_or_default();
+            let times = if uses == 1 { "for one use".to_owned() } else { format!("for {uses} uses") };
+            let text = format!("{by} made a token of role {role}{whom}, {times} until {expires}");
+            cx.record(of_admins("token_made", text));
+        }
+        let cell = ledger.cell.as_ref();
+        // Prefer the ledger's new authority, because this node may switch to it a moment later.
+        let switched = ledger.running_rotation().filter(|rotation| rotation.stage == RotationStage::Switch);
+        let switched = switched.and_then(|rotation| rotation.new_fingerprint().cloned());
+        Ok(Token {
+            // After a rotation, or a recovery with a new authority, this is not the cell's id any more.
+            cell: switched.or_else(|| Some(cx.identity.identity().cell)),
+            cell_name: cell.map(|cell| cell.name.clone()),
+            role: role.into(),
+            is_team: name.as_deref().is_some_and(|name| quota::is_team(&ledger, name)),
+            name,
+            uses,
+            expires,
+        })
     }
-    let by = cx.by();
-    let command = Command::Token { hash: hash.into(), role, name: name.clone(), uses, ttl_ms };
-    let (_, changed) = cx.propose(command).await?;
-    let ledger = cx.ledger();
-    let expires = token_expiry(&ledger, hash, ttl_ms);
-    if changed {
-        let whom = name.as_deref().map(|name| format!(" for {name}")).unwrap_or_default();
-        let times = if uses == 1 { "for one use".to_owned() } else { format!("for {uses} uses") };
-        let text = format!("{by} made a token of role {role}{whom}, {times} until {expires}");
-        cx.record(of_admins("token_made", text));
-    }
-    let cell = ledger.cell.as_ref();
-    // Prefer the ledger's new authority, because this node may switch to it a moment later.
-    let switched = ledger.running_rotation().filter(|rotation| rotation.stage == RotationStage::Switch);
-    let switched = switched.and_then(|rotation| rotation.new_fingerprint().cloned());
-    Ok(Token {
-        // After a rotation, or a recovery with a new authority, this is not the cell's id any more.
-        cell: switched.or_else(|| Some(cx.identity.identity().cell)),
-        cell_name: cell.map(|cell| cell.name.clone()),
-        role: role.into(),
-        is_team: name.as_deref().is_some_and(|name| quota::is_team(&ledger, name)),
-        name,
-        uses,
-        expires,
-    })
 }
 
-/// `covey cell token --metrics`.
-pub(crate) async fn create_metrics_token(cx: &Context<'_>, hash: &str, ttl_ms: u64) -> Decided<Token> {
-    let command = Command::Monitoring(Monitoring::Token { hash: hash.into(), ttl_ms });
-    let (_, changed) = cx.propose(command).await?;
-    let expires = token_expiry(&cx.ledger(), hash, ttl_ms);
-    if changed {
-        let text = format!("{} made a token for metrics, until {expires}", cx.by());
-        cx.record(of_admins("token_made", text));
+impl ChangeHandler for calls::CreateMetricsToken {
+    type State = ();
+
+    /// `covey cell token --metrics`.
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let command = Command::Monitoring(Monitoring::Token { hash: self.hash.clone(), ttl_ms: self.ttl_ms });
+        let (_, changed) = cx.propose(command).await?;
+        let expires = token_expiry(&cx.ledger(), &self.hash, self.ttl_ms);
+        if changed {
+            let text = format!("{} made a token for metrics, until {expires}", cx.by());
+            cx.record(of_admins("token_made", text));
+        }
+        Ok(Token {
+            cell: Some(cx.identity.identity().cell),
+            cell_name: cx.ledger().cell.as_ref().map(|cell| cell.name.clone()),
+            role: OpenEnum::Unknown(cell::METRICS_ROLE.into()),
+            expires,
+            ..Token::default()
+        })
     }
-    Ok(Token {
-        cell: Some(cx.identity.identity().cell),
-        cell_name: cx.ledger().cell.as_ref().map(|cell| cell.name.clone()),
-        role: OpenEnum::Unknown(cell::METRICS_ROLE.into()),
-        expires,
-        ..Token::default()
-    })
 }
 
-/// `covey cell token --role api`.
-pub(crate) async fn create_api_token(cx: &Context<'_>, call: &calls::CreateApiToken) -> Decided<Token> {
-    let owner = owner_of(&cx.stamp, call.owner.as_ref())?;
-    quota::check_owner(&cx.ledger(), &owner)?;
-    let text = format!("{} made the API token {}@{owner}", cx.by(), call.name);
-    let token =
-        ApiToken { name: call.name.clone(), owner, stack: call.stack.clone(), rights: call.rights.clone() };
-    let command = Command::ApiToken { hash: call.hash.clone(), token, ttl_ms: call.ttl_ms };
-    cx.commit(command, of_admins("token_made", text)).await?;
-    let ledger = cx.ledger();
-    Ok(Token {
-        cell: Some(cx.identity.identity().cell),
-        cell_name: ledger.cell.as_ref().map(|cell| cell.name.clone()),
-        role: OpenEnum::Unknown(cell::API_ROLE.into()),
-        name: Some(call.name.clone()),
-        expires: token_expiry(&ledger, &call.hash, call.ttl_ms),
-        ..Token::default()
-    })
+impl ChangeHandler for calls::CreateApiToken {
+    type State = ();
+
+    /// `covey cell token --role api`.
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let owner = owner_of(&cx.stamp, self.owner.as_ref())?;
+        quota::check_owner(&cx.ledger(), &owner)?;
+        let text = format!("{} made the API token {}@{owner}", cx.by(), self.name);
+        let token = ApiToken {
+            name: self.name.clone(),
+            owner,
+            stack: self.stack.clone(),
+            rights: self.rights.clone(),
+        };
+        let command = Command::ApiToken { hash: self.hash.clone(), token, ttl_ms: self.ttl_ms };
+        cx.commit(command, of_admins("token_made", text)).await?;
+        let ledger = cx.ledger();
+        Ok(Token {
+            cell: Some(cx.identity.identity().cell),
+            cell_name: ledger.cell.as_ref().map(|cell| cell.name.clone()),
+            role: OpenEnum::Unknown(cell::API_ROLE.into()),
+            name: Some(self.name.clone()),
+            expires: token_expiry(&ledger, &self.hash, self.ttl_ms),
+            ..Token::default()
+        })
+    }
 }
 
 /// Rejects the name of a former owner whose volumes still exist, since volumes outlive their jobs. The ledger
@@ -155,25 +166,31 @@ pub(crate) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
     token_hashes(ledger).into_iter().map(known).collect()
 }
 
-/// Revokes the token whose hash starts with `id`.
-pub(crate) async fn remove_token(cx: &Context<'_>, id: &str) -> Decided<Removed> {
-    let ledger = cx.ledger();
-    let mut named = token_hashes(&ledger).into_iter().filter(|hash| !id.is_empty() && hash.starts_with(id));
-    let hash = match (named.next(), named.next()) {
-        (Some(_), Some(_)) => return Err(invalid(format!("several tokens begin with {id}")).into()),
-        (Some(hash), None) => hash.clone(),
-        // Let the ledger report that no such token exists.
-        (None, _) => id.to_string(),
-    };
-    let (_, changed) = cx.propose(Command::RemoveToken { hash: hash.clone() }).await?;
-    let name = short_hash(&hash);
-    cx.record(of_admins("token_removed", format!("{} removed the token {name}", cx.by())));
-    // Also consult the ledger from before the removal. It knows the nodes that joined before member records
-    // included their token.
-    let nodes: BTreeSet<_> = [ledger.nodes_of_token(&hash), cx.ledger().nodes_of_token(&hash)]
-        .into_iter()
-        .flatten()
-        .map(|node| (Some(node) == cx.stamp.node, cx.cell.name(node)))
-        .collect();
-    Ok(Removed { name, changed, nodes: nodes.into_iter().map(|(_, name)| name).collect() })
+impl ChangeHandler for calls::RemoveToken {
+    type State = ();
+
+    /// Revokes the token whose hash starts with `id`.
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let id = self.id.as_str();
+        let ledger = cx.ledger();
+        let mut named =
+            token_hashes(&ledger).into_iter().filter(|hash| !id.is_empty() && hash.starts_with(id));
+        let hash = match (named.next(), named.next()) {
+            (Some(_), Some(_)) => return Err(invalid(format!("several tokens begin with {id}")).into()),
+            (Some(hash), None) => hash.clone(),
+            // Let the ledger report that no such token exists.
+            (None, _) => id.to_string(),
+        };
+        let (_, changed) = cx.propose(Command::RemoveToken { hash: hash.clone() }).await?;
+        let name = short_hash(&hash);
+        cx.record(of_admins("token_removed", format!("{} removed the token {name}", cx.by())));
+        // Also consult the ledger from before the removal. It knows the nodes that joined before member records
+        // included their token.
+        let nodes: BTreeSet<_> = [ledger.nodes_of_token(&hash), cx.ledger().nodes_of_token(&hash)]
+            .into_iter()
+            .flatten()
+            .map(|node| (Some(node) == cx.stamp.node, cx.cell.name(node)))
+            .collect();
+        Ok(Removed { name, changed, nodes: nodes.into_iter().map(|(_, name)| name).collect() })
+    }
 }

@@ -5,36 +5,40 @@ use std::{collections::BTreeSet, time::Duration};
 use agent_control::{recovery, roster};
 use agent_core::cell::recovery::names;
 use agent_member::{cell::Cell, journal::of_cell};
-use api::documents::cell::recovery::Resolved;
+use api::{calls, documents::cell::recovery::Resolved};
 use ledger::{Command, RecoveryStep};
 use model::{error::Refusal, ids::NodeId};
 use wire::peer_request::ask;
 
-use crate::request::{connection::Decided, context::Context};
+use crate::request::{change::ChangeHandler, connection::Decided, context::Context};
 
 /// The timeout for pinging a node that was declared off.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Records that the named nodes are off.
-pub(crate) async fn declare_off(cx: &Context<'_>, given: &[String]) -> Decided<Resolved> {
-    let ledger = cx.ledger();
-    let find = |name: &String| match name.parse() {
-        Ok(id) if ledger.unheard().contains(&id) => Ok(id),
-        _ => roster::find_node(&ledger, name),
-    };
-    let nodes = given.iter().map(find).collect::<Result<BTreeSet<_>, _>>()?;
-    let is_repeated = ledger.previous_answer(&cx.stamp).is_some();
-    if !is_repeated && !ledger.recoveries.is_empty() {
-        check_off(cx.cell, &nodes).await?;
+impl ChangeHandler for calls::Resolve {
+    type State = ();
+
+    /// Records that the named nodes are off.
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let ledger = cx.ledger();
+        let find = |name: &String| match name.parse() {
+            Ok(id) if ledger.unheard().contains(&id) => Ok(id),
+            _ => roster::find_node(&ledger, name),
+        };
+        let nodes = self.names.iter().map(find).collect::<Result<BTreeSet<_>, _>>()?;
+        let is_repeated = ledger.previous_answer(&cx.stamp).is_some();
+        if !is_repeated && !ledger.recoveries.is_empty() {
+            check_off(cx.cell, &nodes).await?;
+        }
+        let decided = names(&ledger, nodes.iter().copied());
+        drop(ledger);
+        let event =
+            of_cell("declared_off", format!("{} declared these nodes off: {}", cx.by(), decided.join(", ")));
+        let changed =
+            !decided.is_empty() && cx.commit(Command::Recovery(RecoveryStep::Off(nodes)), event).await?;
+        let ledger = cx.ledger();
+        Ok(Resolved { names: decided, unheard: names(&ledger, ledger.unheard()), changed })
     }
-    let decided = names(&ledger, nodes.iter().copied());
-    drop(ledger);
-    let event =
-        of_cell("declared_off", format!("{} declared these nodes off: {}", cx.by(), decided.join(", ")));
-    let changed =
-        !decided.is_empty() && cx.commit(Command::Recovery(RecoveryStep::Off(nodes)), event).await?;
-    let ledger = cx.ledger();
-    Ok(Resolved { names: decided, unheard: names(&ledger, ledger.unheard()), changed })
 }
 
 /// Checks that the nodes are really off. Membership can be slow to detect a failure, so nodes that it

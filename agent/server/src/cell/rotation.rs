@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use agent_core::cell::{recovery::names, rotation::next_move};
 use agent_member::{cell::Cell, identity::IdentityHandle, journal::of_cell};
-use api::{Reply, documents::cell::rotation::Rotation, rotation::RotateCall};
+use api::{Reply, calls, documents::cell::rotation::Rotation, rotation::RotateCall};
 use host::clock;
 use ledger::{Command, Ledger, RotationStage, RotationStep};
 use tokio::time::{sleep, timeout};
 
 use crate::request::{
+    change::ChangeHandler,
     connection::{Decided, Out, Stopped},
     context::Context,
     forward::ForwardError,
@@ -20,26 +21,30 @@ const MAX_SILENCE: Duration = Duration::from_secs(1);
 /// The minimum interval between progress reports, however fast the ledger changes.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 
-/// Starts or finishes a rotation. Runs on the placer.
-pub(crate) async fn change(cx: &Context<'_>, call: RotateCall) -> Decided<Rotation> {
-    let step = match call {
-        RotateCall::Finish => RotationStep::Finish,
-        RotateCall::Start { grace_ms } => {
-            let ledger = cx.ledger();
-            let has = cx.identity.authorities();
-            let last = ledger.rotation.as_ref().filter(|last| !last.is_running());
-            if last.is_some_and(|last| next_move(last, &has).is_some()) {
-                return Err(ForwardError::NotReady("it has not completed the last rotation yet".into()));
+impl ChangeHandler for calls::Rotate {
+    type State = ();
+
+    /// Starts or finishes a rotation. Runs on the placer.
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let step = match self.step {
+            RotateCall::Finish => RotationStep::Finish,
+            RotateCall::Start { grace_ms } => {
+                let ledger = cx.ledger();
+                let has = cx.identity.authorities();
+                let last = ledger.rotation.as_ref().filter(|last| !last.is_running());
+                if last.is_some_and(|last| next_move(last, &has).is_some()) {
+                    return Err(ForwardError::NotReady("it has not completed the last rotation yet".into()));
+                }
+                RotationStep::Start { old: has.present, grace_ms }
             }
-            RotationStep::Start { old: has.present, grace_ms }
+        };
+        let (_, changed) = cx.propose(Command::Rotation(step)).await?;
+        if changed && self.step != RotateCall::Finish {
+            let text = format!("{} started a rotation of the cell's authority", cx.by());
+            cx.record(of_cell("rotation_started", text));
         }
-    };
-    let (_, changed) = cx.propose(Command::Rotation(step)).await?;
-    if changed && call != RotateCall::Finish {
-        let text = format!("{} started a rotation of the cell's authority", cx.by());
-        cx.record(of_cell("rotation_started", text));
+        Ok(status(&cx.ledger()))
     }
-    Ok(status(&cx.ledger()))
 }
 
 /// Responds with the latest rotation. If `wait_for` is given, first waits until this node has finished the

@@ -5,8 +5,9 @@ use agent_control::{
     upgrades::{Upgrades, roll::members, signature},
 };
 use agent_core::upgrades::{Node, finished_level, plan, short_leases};
-use agent_member::{cell::Cell, journal::of_cell};
+use agent_member::journal::of_cell;
 use api::{
+    calls,
     documents::cell::upgrades::{Upgrade, UpgradeState, UpgradedNode, UpgradedNodeState, Uploaded},
     upgrades::UpgradeCall,
 };
@@ -14,85 +15,95 @@ use host::clock;
 use ledger::{Command, Ledger, Release, Turn, UpgradeState as Stored, UpgradeStep};
 
 use crate::request::{
-    connection::{Decided, Incoming, Out, Stopped},
+    change::ChangeHandler,
+    connection::{Decided, Incoming, Out},
     context::Context,
     forward::ForwardError,
     gather,
+    handler::{Responded, UploadHandler},
 };
 
-/// Stores an uploaded binary. No node runs it until its digest is recorded in the ledger.
-pub(crate) async fn upload(
-    cell: &Cell,
-    upgrades: &Upgrades,
-    digest: &str,
-    bytes: u64,
-    mut read: Incoming<'_>,
-    out: &mut Out,
-) -> Result<Uploaded, Stopped> {
-    out.request_upload().await?;
-    upgrades.receive(&mut read, digest, bytes).await.map_err(invalid)?;
-    Ok(Uploaded { node: cell.me() })
+impl UploadHandler for calls::UploadBinary {
+    type State = Upgrades;
+
+    /// Stores an uploaded binary. No node runs it until its digest is recorded in the ledger.
+    async fn receive(
+        self,
+        cx: &Context<'_>,
+        upgrades: &Upgrades,
+        mut read: Incoming<'_>,
+        out: &mut Out,
+    ) -> Responded<Self> {
+        out.request_upload().await?;
+        upgrades.receive(&mut read, &self.digest, self.bytes).await.map_err(invalid)?;
+        Ok(Uploaded { node: cx.cell.me() })
+    }
 }
 
-/// Plans, starts, aborts or finishes an upgrade. Runs on the placer.
-pub(crate) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided<Upgrade> {
-    gather::catch_up(cx.cell, cx.placer).await;
-    let nodes = members(cx.cell, cx.placer).await;
-    let is_running = cx.ledger().running_upgrade().is_some();
-    let nodes = nodes.filter(|nodes| is_running || nodes.iter().all(Node::is_live_or_gone));
-    let nodes =
-        nodes.ok_or_else(|| ForwardError::NotReady("it does not know yet which nodes are alive".into()))?;
-    let ledger = cx.ledger();
-    if let UpgradeCall::Plan(release) | UpgradeCall::Start { release, .. } = call
-        && let Some(key) = &ledger.settings.release_key
-    {
-        signature::check_signer(key, release)?;
-    }
-    let (command, kind, text) = match call {
-        // Repeating the command attaches to the running upgrade.
-        UpgradeCall::Plan(release) if ledger.running_upgrade().is_some() => {
-            ledger.check_release(release)?;
-            return Ok(status(&ledger));
+impl ChangeHandler for calls::ControlUpgrade {
+    type State = ();
+
+    /// Plans, starts, aborts or finishes an upgrade. Runs on the placer.
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let call = &self.step;
+        gather::catch_up(cx.cell, cx.placer).await;
+        let nodes = members(cx.cell, cx.placer).await;
+        let is_running = cx.ledger().running_upgrade().is_some();
+        let nodes = nodes.filter(|nodes| is_running || nodes.iter().all(Node::is_live_or_gone));
+        let nodes = nodes
+            .ok_or_else(|| ForwardError::NotReady("it does not know yet which nodes are alive".into()))?;
+        let ledger = cx.ledger();
+        if let UpgradeCall::Plan(release) | UpgradeCall::Start { release, .. } = call
+            && let Some(key) = &ledger.settings.release_key
+        {
+            signature::check_signer(key, release)?;
         }
-        UpgradeCall::Plan(release) => {
-            return Ok(planned(&ledger, &nodes, release, &plan(&ledger, &nodes, release)?));
-        }
-        UpgradeCall::Start { release, source } => {
-            // Skip planning for a retried request, which may arrive while a node is restarting.
-            if ledger.running_upgrade().is_none() {
-                plan(&ledger, &nodes, release)?;
+        let (command, kind, text) = match call {
+            // Repeating the command attaches to the running upgrade.
+            UpgradeCall::Plan(release) if ledger.running_upgrade().is_some() => {
+                ledger.check_release(release)?;
+                return Ok(status(&ledger));
             }
-            let step = UpgradeStep::Start { release: release.clone(), source: *source };
-            (
-                Command::Upgrade(step),
-                "upgrade_started",
-                format!("upgrades the cell to covey {}", release.version),
-            )
-        }
-        UpgradeCall::Abort if ledger.upgrade.is_none() => return Ok(status(&ledger)),
-        UpgradeCall::Abort => {
-            (Command::Upgrade(UpgradeStep::Abort), "upgrade_aborted", "aborted the upgrade".into())
-        }
-        UpgradeCall::SetKey { key } => {
-            let text = match key {
-                Some(key) => {
-                    signature::check_key(key)?;
-                    format!("set the release key to {key}")
+            UpgradeCall::Plan(release) => {
+                return Ok(planned(&ledger, &nodes, release, &plan(&ledger, &nodes, release)?));
+            }
+            UpgradeCall::Start { release, source } => {
+                // Skip planning for a retried request, which may arrive while a node is restarting.
+                if ledger.running_upgrade().is_none() {
+                    plan(&ledger, &nodes, release)?;
                 }
-                None => "removed the release key".to_owned(),
-            };
-            (Command::Upgrade(UpgradeStep::SetKey { key: key.clone() }), "release_key_set", text)
-        }
-        UpgradeCall::Finish => {
-            let level = finished_level(&ledger, &nodes)?;
-            let text = format!("finished the upgrade: the ledger has level {level} now");
-            (Command::RaiseLevel { level }, "ledger_level", text)
-        }
-    };
-    drop(ledger);
-    let event = of_cell(kind, format!("{} {text}", cx.by()));
-    let changed = cx.commit(command, event).await?;
-    Ok(Upgrade { changed, ..status(&cx.ledger()) })
+                let step = UpgradeStep::Start { release: release.clone(), source: *source };
+                (
+                    Command::Upgrade(step),
+                    "upgrade_started",
+                    format!("upgrades the cell to covey {}", release.version),
+                )
+            }
+            UpgradeCall::Abort if ledger.upgrade.is_none() => return Ok(status(&ledger)),
+            UpgradeCall::Abort => {
+                (Command::Upgrade(UpgradeStep::Abort), "upgrade_aborted", "aborted the upgrade".into())
+            }
+            UpgradeCall::SetKey { key } => {
+                let text = match key {
+                    Some(key) => {
+                        signature::check_key(key)?;
+                        format!("set the release key to {key}")
+                    }
+                    None => "removed the release key".to_owned(),
+                };
+                (Command::Upgrade(UpgradeStep::SetKey { key: key.clone() }), "release_key_set", text)
+            }
+            UpgradeCall::Finish => {
+                let level = finished_level(&ledger, &nodes)?;
+                let text = format!("finished the upgrade: the ledger has level {level} now");
+                (Command::RaiseLevel { level }, "ledger_level", text)
+            }
+        };
+        drop(ledger);
+        let event = of_cell(kind, format!("{} {text}", cx.by()));
+        let changed = cx.commit(command, event).await?;
+        Ok(Upgrade { changed, ..status(&cx.ledger()) })
+    }
 }
 
 /// Returns the status of the latest upgrade.

@@ -1,28 +1,34 @@
 //! Changes to an existing job: stop, restart, scale, delete, trigger, and the control of its update.
 
 use agent_member::{cell::Cell, journal::of_job};
-use api::{EventRecord, ReadVersion, documents::change::Changed};
+use api::{EventRecord, calls, documents::change::Changed};
 use host::clock;
 use ledger::{Command, Expect, RunTime, UpdateVerb};
 use model::ids::JobKey;
 
 use super::submit::{as_read, check_count};
-use crate::request::{connection::Decided, context::Context};
+use crate::request::{change::ChangeHandler, connection::Decided, context::Context};
 
-pub(crate) async fn update(cx: &Context<'_>, job: JobKey, verb: UpdateVerb) -> Decided<Changed> {
-    let has_schedule = has_schedule(cx.cell, &job);
-    let (kind, text) = match verb {
-        UpdateVerb::Pause if has_schedule => ("schedule_paused", "paused its schedule".to_string()),
-        UpdateVerb::Resume if has_schedule => ("schedule_resumed", "resumed its schedule".to_string()),
-        UpdateVerb::Pause => ("update_paused", "paused its update".to_string()),
-        UpdateVerb::Resume => ("update_resumed", "resumed its update".to_string()),
-        UpdateVerb::Promote => ("update_promoted", "passed the stage of its update".to_string()),
-        UpdateVerb::Abort | UpdateVerb::Rollback { to: None } => {
-            ("rolled_back", "rolled back its version".to_string())
-        }
-        UpdateVerb::Rollback { to: Some(to) } => ("rolled_back", format!("rolled back to version {to}")),
-    };
-    commit_change(cx, Command::ControlUpdate { job: job.clone(), verb }, job, kind, &text).await
+impl ChangeHandler for calls::ControlUpdate {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let job = cx.key(&self.job);
+        let verb = self.verb;
+        let has_schedule = has_schedule(cx.cell, &job);
+        let (kind, text) = match verb {
+            UpdateVerb::Pause if has_schedule => ("schedule_paused", "paused its schedule".to_string()),
+            UpdateVerb::Resume if has_schedule => ("schedule_resumed", "resumed its schedule".to_string()),
+            UpdateVerb::Pause => ("update_paused", "paused its update".to_string()),
+            UpdateVerb::Resume => ("update_resumed", "resumed its update".to_string()),
+            UpdateVerb::Promote => ("update_promoted", "passed the stage of its update".to_string()),
+            UpdateVerb::Abort | UpdateVerb::Rollback { to: None } => {
+                ("rolled_back", "rolled back its version".to_string())
+            }
+            UpdateVerb::Rollback { to: Some(to) } => ("rolled_back", format!("rolled back to version {to}")),
+        };
+        commit_change(cx, Command::ControlUpdate { job: job.clone(), verb }, job, kind, &text).await
+    }
 }
 
 pub(crate) fn describe_action(done: &str, index: Option<u32>) -> String {
@@ -66,37 +72,50 @@ pub(crate) async fn commit_change(
     })
 }
 
-pub(crate) async fn scale(
-    cx: &Context<'_>,
-    job: JobKey,
-    count: u32,
-    read: Option<ReadVersion>,
-) -> Decided<Changed> {
-    check_count(count)?;
-    let command = Command::Scale { job: job.clone(), count, expect: read.map_or(Expect::Any, as_read) };
-    let pinned = cx.ledger().jobs.get(&job).is_some_and(|record| record.count_range().is_some());
-    let text = if pinned { format!("pinned its count at {count}") } else { format!("scaled it to {count}") };
-    let done = commit_change(cx, command, job, "scaled", &text).await?;
-    Ok(Changed { pinned, ..done })
+impl ChangeHandler for calls::Scale {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let job = cx.key(&self.job);
+        let calls::Scale { count, read, .. } = *self;
+        check_count(count)?;
+        let command = Command::Scale { job: job.clone(), count, expect: read.map_or(Expect::Any, as_read) };
+        let pinned = cx.ledger().jobs.get(&job).is_some_and(|record| record.count_range().is_some());
+        let text =
+            if pinned { format!("pinned its count at {count}") } else { format!("scaled it to {count}") };
+        let done = commit_change(cx, command, job, "scaled", &text).await?;
+        Ok(Changed { pinned, ..done })
+    }
 }
 
-pub(crate) async fn unpin(cx: &Context<'_>, job: JobKey, read: Option<ReadVersion>) -> Decided<Changed> {
-    let command = Command::Unpin { job: job.clone(), expect: read.map_or(Expect::Any, as_read) };
-    commit_change(cx, command, job, "scaled", "let its count follow the load again").await
+impl ChangeHandler for calls::UnpinCount {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let job = cx.key(&self.job);
+        let command = Command::Unpin { job: job.clone(), expect: self.read.map_or(Expect::Any, as_read) };
+        commit_change(cx, command, job, "scaled", "let its count follow the load again").await
+    }
 }
 
 fn has_schedule(cell: &Cell, job: &JobKey) -> bool {
     cell.state().jobs.get(job).is_some_and(|record| record.schedule.is_some())
 }
 
-pub(crate) async fn trigger(cx: &Context<'_>, job: JobKey) -> Decided<Changed> {
-    let calendar = || cx.ledger().jobs.get(&job)?.job().ok()?.timing.schedule.as_ref()?.calendar();
-    let ms = clock::now().wall_ms;
-    let time = RunTime { ms, local: calendar().map_or_else(|| clock::rfc3339(ms), |zone| zone.format(ms)) };
-    let (done, changed) = cx.propose(Command::Trigger { job: job.clone(), time }).await?;
-    let run = done.and_then(|(uid, _)| Some(cx.ledger().job_by_uid(uid)?.0.clone()));
-    let run = run.unwrap_or(job);
-    cx.record(of_job("triggered", &run, format!("{} started it", cx.stamp.principal.name())));
-    let version = done.map(|(_, version)| version.number);
-    Ok(Changed { name: run.name, owner: run.owner, version, changed, ..Changed::default() })
+impl ChangeHandler for calls::Trigger {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let job = cx.key(&self.job);
+        let calendar = || cx.ledger().jobs.get(&job)?.job().ok()?.timing.schedule.as_ref()?.calendar();
+        let ms = clock::now().wall_ms;
+        let time =
+            RunTime { ms, local: calendar().map_or_else(|| clock::rfc3339(ms), |zone| zone.format(ms)) };
+        let (done, changed) = cx.propose(Command::Trigger { job: job.clone(), time }).await?;
+        let run = done.and_then(|(uid, _)| Some(cx.ledger().job_by_uid(uid)?.0.clone()));
+        let run = run.unwrap_or(job);
+        cx.record(of_job("triggered", &run, format!("{} started it", cx.stamp.principal.name())));
+        let version = done.map(|(_, version)| version.number);
+        Ok(Changed { name: run.name, owner: run.owner, version, changed, ..Changed::default() })
+    }
 }

@@ -2,26 +2,32 @@
 //! quota, ports, domains, secrets and the order of `after`.
 
 use agent_member::journal::of_job;
-use api::{JobDocument, documents::change::Changed};
+use api::{JobDocument, calls, documents::change::Changed};
 use ledger::{Command, Expect, JobRecord, Submission};
 use model::{error::Refusal, ids::JobKey};
 
 use super::lifecycle::{commit_change, describe_action};
 use crate::{
     alerts,
-    request::{connection::Decided, context::Context},
+    request::{change::ChangeHandler, connection::Decided, context::Context},
 };
 
 const EVENT: &str = "start_requested";
 
-/// Starts a task that was stopped by its index. Unlike a restart, this leaves a running task alone.
-pub(super) async fn task(cx: &Context<'_>, key: JobKey, index: u32) -> Decided<Changed> {
-    let is_started = |record: &JobRecord| record.desired_indexes().any(|desired| desired == index);
-    if cx.ledger().jobs.get(&key).is_some_and(|record| is_started(record)) {
-        return Ok(outcome(cx, &key, false));
+impl ChangeHandler for calls::Start {
+    type State = ();
+
+    /// Starts a task that was stopped by its index. Unlike a restart, this leaves a running task alone.
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let key = cx.key(&self.job);
+        let index = self.index;
+        let is_started = |record: &JobRecord| record.desired_indexes().any(|desired| desired == index);
+        if cx.ledger().jobs.get(&key).is_some_and(|record| is_started(record)) {
+            return Ok(outcome(cx, &key, false));
+        }
+        let command = Command::Restart { job: key.clone(), index: Some(index) };
+        commit_change(cx, command, key, EVENT, &describe_action("started", Some(index))).await
     }
-    let command = Command::Restart { job: key.clone(), index: Some(index) };
-    commit_change(cx, command, key, EVENT, &describe_action("started", Some(index))).await
 }
 
 /// Starts those of the jobs that are stopped, either all of them or none.

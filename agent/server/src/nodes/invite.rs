@@ -4,32 +4,42 @@
 use std::{net::SocketAddr, time::Duration};
 
 use agent_member::cell::Cell;
-use api::documents::node::Invited;
+use api::{calls, documents::node::Invited};
 use model::error::Refusal;
 use tokio::{
     net::lookup_host,
     time::{Instant, sleep},
 };
 
-use crate::request::connection::{Out, Stopped};
+use super::Nodes;
+use crate::request::{
+    context::Context,
+    handler::{Client, DirectHandler, Responded},
+};
 
 const INVITE_TIMEOUT: Duration = Duration::from_secs(60);
 const INVITE_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) async fn invite(cell: &Cell, address: &str, out: &mut Out) -> Result<Invited, Stopped> {
-    let candidates = resolve(address).await?;
-    let begun = Instant::now();
-    loop {
-        let to = send(cell, &candidates)?;
-        if let Some(invited) = member_at(cell, to) {
-            return Ok(invited);
+impl DirectHandler for calls::Invite {
+    type State = Nodes;
+
+    async fn respond(self, _: &Context<'_>, nodes: &Nodes, client: Client<'_>) -> Responded<Self> {
+        let out = client.out;
+        let cell = &nodes.cell;
+        let candidates = resolve(&self.address).await?;
+        let begun = Instant::now();
+        loop {
+            let to = send(cell, &candidates)?;
+            if let Some(invited) = member_at(cell, to) {
+                return Ok(invited);
+            }
+            if begun.elapsed() >= INVITE_TIMEOUT {
+                return Err(not_joined(to).into());
+            }
+            // This fails once the client has gone, which ends the invitation.
+            out.progress("seconds waited", begun.elapsed().as_secs(), INVITE_TIMEOUT.as_secs()).await?;
+            sleep(INVITE_INTERVAL).await;
         }
-        if begun.elapsed() >= INVITE_TIMEOUT {
-            return Err(not_joined(to).into());
-        }
-        // This fails once the client has gone, which ends the invitation.
-        out.progress("seconds waited", begun.elapsed().as_secs(), INVITE_TIMEOUT.as_secs()).await?;
-        sleep(INVITE_INTERVAL).await;
     }
 }
 

@@ -18,7 +18,10 @@ use agent_member::{
     identity::IdentityHandle,
     journal::{Journal, of_node},
 };
-use api::{calls::WorkerChange, documents::node::RoleChanged};
+use api::{
+    calls::{self, WorkerChange},
+    documents::node::RoleChanged,
+};
 use host::clock;
 use ledger::{Command, WorkerStep};
 use model::{
@@ -33,6 +36,7 @@ use wire::peer_request::{
 
 use super::roster::give_up_vote;
 use crate::request::{
+    change::ChangeHandler,
     connection::{Decided, PeerAnswer},
     context::Context,
     forward::ForwardError,
@@ -138,38 +142,48 @@ pub async fn answer(workers: &Workers, from: NodeId, request: WorkerRequest) -> 
     Ok(PeerResponse::Done)
 }
 
-/// `covey node promote`, `demote` and `capacity`.
-pub(crate) async fn change(cx: &Context<'_>, node: &str, change: &WorkerChange) -> Decided<RoleChanged> {
-    let id = find_node(&cx.ledger(), node)?;
-    let name = cx.cell.name(id);
-    // The node's next certificate may already have been issued with its current role.
-    if !matches!(change, WorkerChange::Capacity(_)) && cx.ledger().running_rotation().is_some() {
-        let message = format_args!("the role of {name} cannot change while the cell's authority is rotated");
-        return Err(Refusal::conflict(
-            message,
-            "wait for the rotation to finish: covey cell rotate --status",
-        )
-        .into());
+impl ChangeHandler for calls::ChangeWorker {
+    type State = ();
+
+    /// `covey node promote`, `demote` and `capacity`.
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let calls::ChangeWorker { node, change } = self;
+        let id = find_node(&cx.ledger(), node)?;
+        let name = cx.cell.name(id);
+        // The node's next certificate may already have been issued with its current role.
+        if !matches!(change, WorkerChange::Capacity(_)) && cx.ledger().running_rotation().is_some() {
+            let message =
+                format_args!("the role of {name} cannot change while the cell's authority is rotated");
+            return Err(Refusal::conflict(
+                message,
+                "wait for the rotation to finish: covey cell rotate --status",
+            )
+            .into());
+        }
+        let (step, kind, text) = match change {
+            WorkerChange::Promote => {
+                (WorkerStep::Promote, "node_promoted", format!("made {name} a full node"))
+            }
+            WorkerChange::Demote => {
+                (demotion(cx, id).await?, "node_demoted", format!("made {name} a worker"))
+            }
+            WorkerChange::Capacity(capacity) => (
+                WorkerStep::SetCapacity(capacity.clone()),
+                "capacity_set",
+                format!("changed the capacity of {name}: {}", json!(capacity)),
+            ),
+        };
+        let event = of_node(kind, &name, format!("{} {text}", cx.by()));
+        let changed = cx.commit(Command::Worker(id, step), event).await?;
+        let worker = cx.ledger().roster.get(&id).and_then(|member| member.worker.clone());
+        Ok(RoleChanged {
+            id,
+            name,
+            worker: worker.is_some(),
+            capacity: worker.and_then(|it| it.capacity),
+            changed,
+        })
     }
-    let (step, kind, text) = match change {
-        WorkerChange::Promote => (WorkerStep::Promote, "node_promoted", format!("made {name} a full node")),
-        WorkerChange::Demote => (demotion(cx, id).await?, "node_demoted", format!("made {name} a worker")),
-        WorkerChange::Capacity(capacity) => (
-            WorkerStep::SetCapacity(capacity.clone()),
-            "capacity_set",
-            format!("changed the capacity of {name}: {}", json!(capacity)),
-        ),
-    };
-    let event = of_node(kind, &name, format!("{} {text}", cx.by()));
-    let changed = cx.commit(Command::Worker(id, step), event).await?;
-    let worker = cx.ledger().roster.get(&id).and_then(|member| member.worker.clone());
-    Ok(RoleChanged {
-        id,
-        name,
-        worker: worker.is_some(),
-        capacity: worker.and_then(|it| it.capacity),
-        changed,
-    })
 }
 
 /// Removes a node's vote and returns the entry that makes the node a worker.

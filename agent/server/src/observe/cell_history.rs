@@ -17,9 +17,9 @@ use agent_member::{
 };
 use agent_node::observe::recording::{CANDIDATES, successors};
 use api::{
-    JobName,
+    JobName, calls,
     documents::Coverage,
-    observe::series::{PastUsage, PastUsageItem, Series, SeriesCall, Span, UsageSinceCall},
+    observe::series::{PastUsage, PastUsageItem, Series, Span},
 };
 use history::{
     answer::{FAN_OUT, MAX_TOTALS, fan_out, lines, merge},
@@ -40,7 +40,10 @@ use wire::{
     peer_request::ask,
 };
 
-use crate::request::context::Context;
+use crate::request::{
+    context::Context,
+    handler::{Client, DirectHandler, Responded},
+};
 
 /// How long a node may take to read its files.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
@@ -270,58 +273,60 @@ fn period(span: Span, now_ms: u64) -> (u64, u64) {
     (end_s.next_multiple_of(step_s.into()).saturating_sub((step_s * steps).into()), end_s)
 }
 
-/// Returns usage over time as a `Series` document.
-pub(crate) async fn series(
-    cx: &Context<'_>,
-    queries: &Queries,
-    mut call: SeriesCall,
-) -> Result<Series, Refusal> {
-    complete_job(cx, &mut call.job, call.index)?;
-    complete_node(cx, &mut call.node);
-    let _turn = queries.turn(&cx.stamp.principal).await;
-    let ledger = cx.ledger();
-    let now_ms = clock::now().wall_ms;
-    let span = call.span;
-    let only = call.node.clone();
-    let nodes = if only.is_some() { 1 } else { ledger.roster.len() as u32 };
-    let reuse =
-        Duration::from_secs(if span == Span::Hour { SLOT_S / 2 } else { 60 }).max(REUSE_PER_NODE * nodes);
-    let key = format!("{call:?}");
-    let (start_s, end_s) = period(span, now_ms);
-    let query = Query::Series { call, start_s, end_s };
-    let found = queries.shared(key, reuse, gather(queries, &query, only.as_deref(), now_ms)).await?;
-    let (step_s, steps) = span.steps();
-    let [cpu_milli, memory_bytes] = lines(&found.answer, steps);
-    Ok(Series {
-        as_of: clock::rfc3339(found.as_of_ms),
-        coverage: found.coverage.clone(),
-        start_ms: period(span, found.as_of_ms).0 * 1000,
-        step_ms: u64::from(step_s) * 1000,
-        refresh_ms: reuse.as_millis() as u64,
-        cpu_milli,
-        memory_bytes,
-    })
+impl DirectHandler for calls::ShowSeries {
+    type State = Queries;
+
+    /// Returns usage over time as a `Series` document.
+    async fn respond(self, cx: &Context<'_>, queries: &Queries, _: Client<'_>) -> Responded<Self> {
+        let mut call = self.query;
+        complete_job(cx, &mut call.job, call.index)?;
+        complete_node(cx, &mut call.node);
+        let _turn = queries.turn(&cx.stamp.principal).await;
+        let ledger = cx.ledger();
+        let now_ms = clock::now().wall_ms;
+        let span = call.span;
+        let only = call.node.clone();
+        let nodes = if only.is_some() { 1 } else { ledger.roster.len() as u32 };
+        let reuse =
+            Duration::from_secs(if span == Span::Hour { SLOT_S / 2 } else { 60 }).max(REUSE_PER_NODE * nodes);
+        let key = format!("{call:?}");
+        let (start_s, end_s) = period(span, now_ms);
+        let query = Query::Series { call, start_s, end_s };
+        let found = queries.shared(key, reuse, gather(queries, &query, only.as_deref(), now_ms)).await?;
+        let (step_s, steps) = span.steps();
+        let [cpu_milli, memory_bytes] = lines(&found.answer, steps);
+        Ok(Series {
+            as_of: clock::rfc3339(found.as_of_ms),
+            coverage: found.coverage.clone(),
+            start_ms: period(span, found.as_of_ms).0 * 1000,
+            step_ms: u64::from(step_s) * 1000,
+            refresh_ms: reuse.as_millis() as u64,
+            cpu_milli,
+            memory_bytes,
+        })
+    }
 }
 
-/// Returns the usage totals since a given time as a `PastUsage` document.
-pub(crate) async fn usage_since(
-    cx: &Context<'_>,
-    queries: &Queries,
-    call: UsageSinceCall,
-) -> Result<PastUsage, Refusal> {
-    let _turn = queries.turn(&cx.stamp.principal).await;
-    let found = gather(queries, &Query::Totals(call), None, clock::now().wall_ms).await?;
-    let totals = &found.answer.totals;
-    let items =
-        totals.iter().take(MAX_TOTALS).map(|(name, sum)| PastUsageItem { name: name.clone(), ..*sum });
-    Ok(PastUsage {
-        as_of: clock::rfc3339(found.as_of_ms),
-        coverage: found.coverage.clone(),
-        since: clock::rfc3339(call.since_ms.min(found.as_of_ms) / 60_000 * 60_000),
-        by: call.by,
-        items: items.collect(),
-        truncated: totals.len() > MAX_TOTALS,
-    })
+impl DirectHandler for calls::ShowPastUsage {
+    type State = Queries;
+
+    /// Returns the usage totals since a given time as a `PastUsage` document.
+    async fn respond(self, cx: &Context<'_>, queries: &Queries, _: Client<'_>) -> Responded<Self> {
+        let call = self.query;
+        let _turn = queries.turn(&cx.stamp.principal).await;
+        let found = gather(queries, &Query::Totals(call), None, clock::now().wall_ms).await?;
+        let totals = &found.answer.totals;
+        let items =
+            totals.iter().take(MAX_TOTALS).map(|(name, sum)| PastUsageItem { name: name.clone(), ..*sum });
+        Ok(PastUsage {
+            as_of: clock::rfc3339(found.as_of_ms),
+            coverage: found.coverage.clone(),
+            since: clock::rfc3339(call.since_ms.min(found.as_of_ms) / 60_000 * 60_000),
+            by: call.by,
+            items: items.collect(),
+            truncated: totals.len() > MAX_TOTALS,
+        })
+    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use agent_control::{errors::invalid, turns::FairTurns};
 use api::{
+    calls,
     documents::Coverage,
     observe::sql::{ExportPart, SqlAnswer, SqlCall},
 };
@@ -25,8 +26,9 @@ use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use self::{process::Statement, sources::Sources};
 use super::cell_history::Queries;
 use crate::request::{
-    connection::{Answered, Out, Stopped},
+    connection::{Answered, Stopped},
     context::Context,
+    handler::{Client, DirectHandler, Responded, StreamHandler},
     sink::Sink,
 };
 
@@ -114,21 +116,20 @@ async fn start<'a>(
     Statement::start(start, Sources::new(&statements.queries, user)).await
 }
 
-/// Runs a statement and responds with a `SqlAnswer`.
-pub(crate) async fn sql(
-    cx: &Context<'_>,
-    statements: &Statements,
-    call: SqlCall,
-    out: &mut Out,
-) -> Result<SqlAnswer, Stopped> {
-    let limit = limit(&call, DEFAULT_TIMEOUT)?;
-    let answer = pin!(async {
-        let _turn = statements.turns.take(&cx.stamp.principal).await?;
-        let work = async { collect(start(cx, statements, call.sql, limit).await?).await };
-        timeout(limit, work).await.unwrap_or_else(|_| Err(out_of_time(limit)))
-    });
-    let answer = out.during("runs the statement", PROGRESS_INTERVAL, answer).await??;
-    Ok(answer)
+impl DirectHandler for calls::Sql {
+    type State = Statements;
+
+    /// Runs a statement and responds with a `SqlAnswer`.
+    async fn respond(self, cx: &Context<'_>, statements: &Statements, client: Client<'_>) -> Responded<Self> {
+        let call = self.statement;
+        let limit = limit(&call, DEFAULT_TIMEOUT)?;
+        let answer = pin!(async {
+            let _turn = statements.turns.take(&cx.stamp.principal).await?;
+            let work = async { collect(start(cx, statements, call.sql, limit).await?).await };
+            timeout(limit, work).await.unwrap_or_else(|_| Err(out_of_time(limit)))
+        });
+        Ok(client.out.during("runs the statement", PROGRESS_INTERVAL, answer).await??)
+    }
 }
 
 async fn collect(mut statement: Statement<'_>) -> Result<SqlAnswer, Refusal> {
@@ -151,34 +152,39 @@ async fn collect(mut statement: Statement<'_>) -> Result<SqlAnswer, Refusal> {
     Ok(SqlAnswer { as_of, coverage: Coverage::without(statement.missing()), columns, items, truncated })
 }
 
-/// Runs a statement and streams the result as `ExportPart`s. Time spent waiting for a slow client counts
-/// towards the statement's timeout.
-pub(crate) async fn export(
-    cx: &Context<'_>,
-    statements: &Statements,
-    call: SqlCall,
-    out: &mut Sink<'_, ExportPart>,
-) -> Answered {
-    let limit = limit(&call, MAX_TIMEOUT)?;
-    let _turn = statements.turns.take(&cx.stamp.principal).await?;
-    let send = async {
-        let mut statement = start(cx, statements, call.sql, limit).await?;
-        let mut offset = 0;
-        loop {
-            let rows: Option<Vec<Vec<Value>>> = statement.rows().await?;
-            let is_last = rows.is_none();
-            let rows = rows.unwrap_or_default();
-            let columns = statement.columns.clone();
-            let missing = statement.missing();
-            let count = rows.len();
-            out.item(ExportPart { offset, columns, rows, missing }).await?;
-            if is_last {
-                return Ok::<(), Stopped>(());
+impl StreamHandler<ExportPart> for calls::Export {
+    type State = Statements;
+
+    /// Runs a statement and streams the result as `ExportPart`s. Time spent waiting for a slow client counts
+    /// towards the statement's timeout.
+    async fn stream(
+        self,
+        cx: &Context<'_>,
+        statements: &Statements,
+        out: &mut Sink<'_, Self::Response, ExportPart>,
+    ) -> Answered {
+        let call = self.statement;
+        let limit = limit(&call, MAX_TIMEOUT)?;
+        let _turn = statements.turns.take(&cx.stamp.principal).await?;
+        let send = async {
+            let mut statement = start(cx, statements, call.sql, limit).await?;
+            let mut offset = 0;
+            loop {
+                let rows: Option<Vec<Vec<Value>>> = statement.rows().await?;
+                let is_last = rows.is_none();
+                let rows = rows.unwrap_or_default();
+                let columns = statement.columns.clone();
+                let missing = statement.missing();
+                let count = rows.len();
+                out.item(ExportPart { offset, columns, rows, missing }).await?;
+                if is_last {
+                    return Ok::<(), Stopped>(());
+                }
+                offset += count as u64;
             }
-            offset += count as u64;
-        }
-    };
-    timeout(limit, send).await.unwrap_or_else(|_| Err(out_of_time(limit).into()))
+        };
+        timeout(limit, send).await.unwrap_or_else(|_| Err(out_of_time(limit).into()))
+    }
 }
 
 #[cfg(test)]

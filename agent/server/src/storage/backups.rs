@@ -119,22 +119,6 @@ impl StreamHandler<SnapshotPart> for calls::FetchSnapshot {
     }
 }
 
-impl ChangeHandler for calls::RestoreSnapshot {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        settings::restore(cx, &self.part).await
-    }
-}
-
-impl ChangeHandler for calls::ScheduleSnapshots {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        settings::schedule_snapshots(cx, self.schedule.as_ref()).await
-    }
-}
-
 impl DirectHandler for calls::ShowStore {
     type State = ();
 

@@ -14,13 +14,11 @@ use agent_control::{
     volumes::LocalVolumes,
 };
 use api::calls;
-use model::{error::Refusal, ids::JobKey, volume::VolumeKey};
+use model::error::Refusal;
 use wire::peer_request::VolumeSelector;
 
 use crate::{
     request::{
-        change::ChangeHandler,
-        connection::Decided,
         context::Context,
         handler::{Client, DirectHandler, Responded},
     },
@@ -34,34 +32,6 @@ impl DirectHandler for calls::RemoveVolumes {
         let of = VolumeSelector { job: cx.key(&self.job), index: self.index, name: self.name };
         let removal = removal::Removal::find(cx, local_volumes, of, self.on.as_deref()).await?;
         Ok(if self.dry_run { removal.preview() } else { removal.carry_out().await? })
-    }
-}
-
-impl ChangeHandler for calls::ForgetVolumes {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let key = VolumeKey { job: cx.key(&self.job), index: self.index };
-        records::forget(cx, key, self.node, &self.names).await
-    }
-}
-
-impl ChangeHandler for calls::StartEmpty {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let key = VolumeKey { job: cx.key(&self.job), index: self.index };
-        records::start_empty(cx, key).await
-    }
-}
-
-impl ChangeHandler for calls::RenameVolumes {
-    type State = ();
-
-    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let key = VolumeKey { job: cx.key(&self.job), index: self.index };
-        let job = JobKey { owner: key.job.owner.clone(), name: self.to_job.clone() };
-        records::rename(cx, key, VolumeKey { job, index: self.to_index }).await
     }
 }
 

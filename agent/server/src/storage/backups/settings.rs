@@ -10,12 +10,14 @@ use agent_control::{
 use agent_member::{cell::Cell, journal::of_admins, secrets};
 use api::{
     backups::NewStore,
+    calls,
     documents::backups::{PartRestored, Store},
 };
-use ledger::{BackupStep, BackupStore, Command, Entry, RestorePart, SnapshotSchedule};
+use ledger::{BackupStep, BackupStore, Command, Entry};
 
 use super::with_progress;
 use crate::request::{
+    change::ChangeHandler,
     connection::{Answered, Decided, Out},
     context::Context,
 };
@@ -51,20 +53,31 @@ pub(crate) async fn set(cx: &Context<'_>, new: &NewStore) -> Decided<Store> {
     change(cx, BackupStep::Store(Some(store)), &format!("set the backup store to {}", new.url)).await
 }
 
-pub(crate) async fn schedule_snapshots(cx: &Context<'_>, new: Option<&SnapshotSchedule>) -> Decided<Store> {
-    new.iter().try_for_each(|_| stored(cx.cell).map(drop))?;
-    let text = new.map_or("never", |new| &new.schedule.0);
-    change(cx, BackupStep::Snapshots(new.cloned()), &format!("set the snapshot schedule to {text}")).await
+impl ChangeHandler for calls::ScheduleSnapshots {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let new = self.schedule.as_ref();
+        new.iter().try_for_each(|_| stored(cx.cell).map(drop))?;
+        let text = new.map_or("never", |new| &new.schedule.0);
+        change(cx, BackupStep::Snapshots(new.cloned()), &format!("set the snapshot schedule to {text}")).await
+    }
 }
 
-pub(crate) async fn restore(cx: &Context<'_>, part: &RestorePart) -> Decided<PartRestored> {
-    let what = match part.cell {
-        Some(_) => "settings, quotas and rights".into(),
-        None => format!("{} jobs submitted, {} stopped", part.jobs.len(), part.stop.len()),
-    };
-    let event = of_admins("snapshot_restored", format!("{} restored a part of a snapshot: {what}", cx.by()));
-    cx.commit(Command::Backup(BackupStep::Restore(Box::new(part.clone()))), event).await?;
-    Ok(PartRestored { submitted: part.jobs.len(), stopped: part.stop.len() })
+impl ChangeHandler for calls::RestoreSnapshot {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let part = &self.part;
+        let what = match part.cell {
+            Some(_) => "settings, quotas and rights".into(),
+            None => format!("{} jobs submitted, {} stopped", part.jobs.len(), part.stop.len()),
+        };
+        let event =
+            of_admins("snapshot_restored", format!("{} restored a part of a snapshot: {what}", cx.by()));
+        cx.commit(Command::Backup(BackupStep::Restore(part.clone())), event).await?;
+        Ok(PartRestored { submitted: part.jobs.len(), stopped: part.stop.len() })
+    }
 }
 
 /// Commits a change of the store's settings. `text` describes it in the event.

@@ -11,9 +11,12 @@ use agent_control::{errors::invalid, turns::PerPrincipal};
 use agent_core::explain::documents;
 use agent_images::{Images, names::private_names, own_manifest};
 use agent_member::journal::Journal;
-use api::documents::{
-    Coverage, List,
-    images::{ArchiveFile, Image, ImagePorts, ImageRemoved, ImagesPruned},
+use api::{
+    calls,
+    documents::{
+        Coverage, List,
+        images::{Image, ImagePorts, ImagesPruned},
+    },
 };
 use host::{clock, own_thread::in_own_thread};
 use ledger::Role;
@@ -39,6 +42,7 @@ use wire::images::ImageName;
 use crate::request::{
     connection::{Incoming, Out, Stopped},
     context::Context,
+    handler::{Client, DirectHandler, Responded, UploadHandler},
 };
 
 /// The maximum interval between progress messages. A client that hears nothing for too long treats this node
@@ -58,63 +62,65 @@ impl Uploads {
     }
 }
 
-/// `covey image load`: reads the archive on this node, then replicates the image to other nodes. Sends the
-/// progress of both steps.
-pub(crate) async fn load(
-    journal: &Journal,
-    images: &Images,
-    path: String,
-    name: Option<String>,
-    out: &mut Out,
-) -> Result<List<Image>, Stopped> {
-    let path = PathBuf::from(path);
-    if !path.is_absolute() {
-        return Err(
-            invalid(format!("cannot load {}: the node needs an absolute path", path.display())).into()
-        );
+impl DirectHandler for calls::LoadImage {
+    type State = Images;
+
+    /// `covey image load`: reads the archive on this node, then replicates the image to other nodes. Sends the
+    /// progress of both steps.
+    async fn respond(self, cx: &Context<'_>, images: &Images, client: Client<'_>) -> Responded<Self> {
+        let path = PathBuf::from(self.path);
+        if !path.is_absolute() {
+            return Err(
+                invalid(format!("cannot load {}: the node needs an absolute path", path.display())).into()
+            );
+        }
+        let name = self.name.as_deref().map(Reference::from_str).transpose().map_err(invalid)?;
+        let what = format!("loading {}", path.display());
+        load_file(cx.journal, images, Source::Path(path), name, None, what, client.out).await
     }
-    let name = name.as_deref().map(Reference::from_str).transpose().map_err(invalid)?;
-    let what = format!("loading {}", path.display());
-    load_file(journal, images, Source::Path(path), name, None, what, out).await
 }
 
-/// `covey image push`: receives the files of an archive that the cell lacks, and loads the image.
-pub(crate) async fn upload(
-    cx: &Context<'_>,
-    uploads: &Uploads,
-    name: &str,
-    files: &[ArchiveFile],
-    read: Incoming<'_>,
-    out: &mut Out,
-) -> Result<List<Image>, Stopped> {
-    let images = &uploads.images.charged_to(namespace(cx));
-    let reference = images.name_of_upload(name, namespace(cx))?;
-    images.check_jobs_using(&cx.stamp.principal, name)?;
-    images.make_room_for(&reference).await?;
-    out.request_upload().await?;
-    let turns = uploads.loads.semaphore(&cx.stamp.principal);
-    let beginning = async {
-        let _turn = turns.acquire().await;
-        images.begin_push(&cx.stamp.principal, files).await
-    };
-    let what = "collecting the layers that the cell has";
-    let mut push = out.during(what, MAX_PROGRESS_INTERVAL, Box::pin(beginning)).await??;
-    out.item(push.missing_files()).await?;
-    let pushed_bytes = push.receive(read).await?;
+impl UploadHandler for calls::UploadImage {
+    type State = Uploads;
 
-    let what = format!("loading {name}");
-    let turn = out.during(&what, MAX_PROGRESS_INTERVAL, turns.clone().acquire_owned()).await?.ok();
-    let source = Source::Pushed(push.archive());
-    let loaded = load_file(cx.journal, images, source, Some(reference), turn, what, out).await;
-    // A client that has lost its connection may come back for another attempt.
-    if !matches!(loaded, Err(Stopped::Frame(_))) {
-        push.finish();
+    /// `covey image push`: receives the files of an archive that the cell lacks, and loads the image.
+    async fn receive(
+        self,
+        cx: &Context<'_>,
+        uploads: &Uploads,
+        read: Incoming<'_>,
+        out: &mut Out,
+    ) -> Responded<Self> {
+        let name = self.name.as_str();
+        let images = &uploads.images.charged_to(namespace(cx));
+        let reference = images.name_of_upload(name, namespace(cx))?;
+        images.check_jobs_using(&cx.stamp.principal, name)?;
+        images.make_room_for(&reference).await?;
+        out.request_upload().await?;
+        let turns = uploads.loads.semaphore(&cx.stamp.principal);
+        let beginning = async {
+            let _turn = turns.acquire().await;
+            images.begin_push(&cx.stamp.principal, &self.files).await
+        };
+        let what = "collecting the layers that the cell has";
+        let mut push = out.during(what, MAX_PROGRESS_INTERVAL, Box::pin(beginning)).await??;
+        out.item(push.missing_files()).await?;
+        let pushed_bytes = push.receive(read).await?;
+
+        let what = format!("loading {name}");
+        let turn = out.during(&what, MAX_PROGRESS_INTERVAL, turns.clone().acquire_owned()).await?.ok();
+        let source = Source::Pushed(push.archive());
+        let loaded = load_file(cx.journal, images, source, Some(reference), turn, what, out).await;
+        // A client that has lost its connection may come back for another attempt.
+        if !matches!(loaded, Err(Stopped::Frame(_))) {
+            push.finish();
+        }
+        let mut loaded = loaded?;
+        for image in &mut loaded.items {
+            image.pushed_bytes = Some(pushed_bytes);
+        }
+        Ok(loaded)
     }
-    let mut loaded = loaded?;
-    for image in &mut loaded.items {
-        image.pushed_bytes = Some(pushed_bytes);
-    }
-    Ok(loaded)
 }
 
 /// Where the files of an archive are.
@@ -256,18 +262,22 @@ async fn replicate(images: &Images, name: ImageName, out: &mut Out) -> Result<Im
     }
 }
 
-/// `covey image ls`: lists the images of all nodes that the client may see.
-pub(crate) async fn list(cx: &Context<'_>, images: &Images) -> Result<List<Image>, Refusal> {
-    let mut all = images.list().await?;
-    if namespace(cx).is_some() {
-        all.names.retain(|row| images.is_visible_to(&cx.stamp.principal, &row.name));
+impl DirectHandler for calls::ListImages {
+    type State = Images;
+
+    /// `covey image ls`: lists the images of all nodes that the client may see.
+    async fn respond(self, cx: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
+        let mut all = images.list().await?;
+        if namespace(cx).is_some() {
+            all.names.retain(|row| images.is_visible_to(&cx.stamp.principal, &row.name));
+        }
+        let items = all.names.into_iter().map(|row| {
+            let nodes: BTreeSet<String> = row.nodes.iter().map(|node| images.node_name(*node)).collect();
+            row.name.document(nodes.into_iter().collect())
+        });
+        // No placer is involved, so the coverage lists only the nodes that did not respond.
+        Ok(documents::list(clock::now().wall_ms, Coverage::without(all.unanswered), items.collect()))
     }
-    let items = all.names.into_iter().map(|row| {
-        let nodes: BTreeSet<String> = row.nodes.iter().map(|node| images.node_name(*node)).collect();
-        row.name.document(nodes.into_iter().collect())
-    });
-    // No placer is involved, so the coverage lists only the nodes that did not respond.
-    Ok(documents::list(clock::now().wall_ms, Coverage::without(all.unanswered), items.collect()))
 }
 
 /// Resolves each of a job's image names to the manifests that the job is pinned to (PROTOCOL image-variants).
@@ -359,45 +369,54 @@ fn user_since_ms(cx: &Context<'_>, user: &str) -> u64 {
     cx.ledger().reissued_names.get(user).map_or(0, |reissue| reissue.at_ms)
 }
 
-/// The ports that an image exposes.
-pub(crate) async fn ports(cx: &Context<'_>, images: &Images, name: &str) -> Result<ImagePorts, Refusal> {
-    // Reject `file://` references: resolving one would build an image, which needs a right. Such an image
-    // exposes no ports anyway.
-    Reference::from_str(name).map_err(invalid)?;
-    let pinned = resolve(cx, images, name).await?;
-    let digest = Pinned(&pinned).digest();
-    let image = config(cx, images, name, Pinned(&pinned)).await?;
-    let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
-    let volumes = image.volumes.iter().cloned().collect();
-    Ok(ImagePorts {
-        digest: digest.to_string(),
-        ports: ports.collect(),
-        volumes,
-        entrypoint: image.entrypoint,
-        cmd: image.cmd,
-    })
-}
+impl DirectHandler for calls::InspectImage {
+    type State = Images;
 
-/// `covey image rm`: removes the name on all nodes. The content is removed too, unless another name, a task
-/// or a job uses it.
-pub(crate) async fn remove(
-    cx: &Context<'_>,
-    images: &Images,
-    reference: String,
-) -> Result<ImageRemoved, Refusal> {
-    // A job that uses the image may have just been stopped through another node.
-    cx.cell.catch_up().await;
-    match namespace(cx) {
-        Some(user) => images.remove_own(&reference, user).await,
-        None => images.remove(&reference).await,
+    /// The ports that an image exposes.
+    async fn respond(self, cx: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
+        let name = self.reference.as_str();
+        // Reject `file://` references: resolving one would build an image, which needs a right. Such an image
+        // exposes no ports anyway.
+        Reference::from_str(name).map_err(invalid)?;
+        let pinned = resolve(cx, images, name).await?;
+        let digest = Pinned(&pinned).digest();
+        let image = config(cx, images, name, Pinned(&pinned)).await?;
+        let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
+        let volumes = image.volumes.iter().cloned().collect();
+        Ok(ImagePorts {
+            digest: digest.to_string(),
+            ports: ports.collect(),
+            volumes,
+            entrypoint: image.entrypoint,
+            cmd: image.cmd,
+        })
     }
 }
 
-/// `covey image prune`: removes the images that no job uses, on all nodes.
-pub(crate) async fn prune(images: &Images, unused_ms: u64, loaded: bool) -> ImagesPruned {
-    let (all, missing) = images.prune(unused_ms, loaded).await;
-    let freed_bytes: u64 = all.iter().map(|pruned| pruned.freed_bytes).sum();
-    let images: BTreeSet<String> = all.iter().flat_map(|pruned| pruned.images.iter().cloned()).collect();
-    let list = documents::list(clock::now().wall_ms, Coverage::without(missing), all);
-    ImagesPruned { list, changed: freed_bytes > 0 || !images.is_empty(), freed_bytes, images }
+impl DirectHandler for calls::RemoveImage {
+    type State = Images;
+
+    /// `covey image rm`: removes the name on all nodes. The content is removed too, unless another name, a task
+    /// or a job uses it.
+    async fn respond(self, cx: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
+        // A job that uses the image may have just been stopped through another node.
+        cx.cell.catch_up().await;
+        match namespace(cx) {
+            Some(user) => Ok(images.remove_own(&self.reference, user).await?),
+            None => Ok(images.remove(&self.reference).await?),
+        }
+    }
+}
+
+impl DirectHandler for calls::PruneImages {
+    type State = Images;
+
+    /// `covey image prune`: removes the images that no job uses, on all nodes.
+    async fn respond(self, _: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
+        let (all, missing) = images.prune(self.unused_ms, self.loaded).await;
+        let freed_bytes: u64 = all.iter().map(|pruned| pruned.freed_bytes).sum();
+        let images: BTreeSet<String> = all.iter().flat_map(|pruned| pruned.images.iter().cloned()).collect();
+        let list = documents::list(clock::now().wall_ms, Coverage::without(missing), all);
+        Ok(ImagesPruned { list, changed: freed_bytes > 0 || !images.is_empty(), freed_bytes, images })
+    }
 }

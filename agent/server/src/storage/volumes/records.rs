@@ -4,46 +4,51 @@ use std::{collections::BTreeSet, time::Duration};
 
 use agent_member::journal::of_job;
 use api::{
-    EventRecord,
+    EventRecord, calls,
     documents::volumes::{VolumesForgotten, VolumesRenamed},
 };
 use ledger::{Command, VolumeStep};
 use model::{
     error::{ErrorCode, Refusal},
-    ids::NodeId,
+    ids::{JobKey, NodeId},
     volume::VolumeKey,
 };
 use placement::{view::NodeStatus, volume_affinity::reported};
 use tokio::time::{Instant, sleep};
 
-use crate::request::{connection::Decided, context::Context};
+use crate::request::{change::ChangeHandler, connection::Decided, context::Context};
 
 /// How long a node may take to report that it has deleted volumes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(crate) async fn start_empty(cx: &Context<'_>, key: VolumeKey) -> Decided<VolumesRenamed> {
-    let before = cx.ledger();
-    if before.previous_answer(&cx.stamp).is_none() {
-        check_needs_other_volumes(cx, &key).await?;
+impl ChangeHandler for calls::StartEmpty {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let key = VolumeKey { job: cx.key(&self.job), index: self.index };
+        let before = cx.ledger();
+        if before.previous_answer(&cx.stamp).is_none() {
+            check_needs_other_volumes(cx, &key).await?;
+        }
+        let remark = cx.remark();
+        cx.propose(Command::Volumes(VolumeStep::SetAside(key.clone()))).await?;
+        let ledger = cx.ledger();
+        // Nothing is set aside on a node that was removed, but a mirror may have another copy.
+        let is_kept = before
+            .volumes
+            .get(&key)
+            .is_none_or(|record| record.mirror.is_some() || ledger.roster.contains_key(&record.copy.node));
+        let set_aside = ledger.volumes.of_owner(&key.job.owner).filter(|(other, record)| {
+            is_kept && record.set_aside_from.as_ref() == Some(&key) && before.volumes.get(other).is_none()
+        });
+        let kept = set_aside.map(|(other, _)| other).next();
+        let node = before.volumes.get(&key).map(|record| record.node_name.clone()).unwrap_or_default();
+        let mut text = format!("{} let it start with empty volumes{remark}", cx.by());
+        text.extend(kept.map(|kept| format!("; {node} keeps the old ones as {kept}")));
+        cx.record(EventRecord { index: Some(key.index), ..of_job("volume_set_aside", &key.job, text) });
+        Ok(document(&key, kept, node))
     }
-    let remark = cx.remark();
-    cx.propose(Command::Volumes(VolumeStep::SetAside(key.clone()))).await?;
-    let ledger = cx.ledger();
-    // Nothing is set aside on a node that was removed, but a mirror may have another copy.
-    let is_kept = before
-        .volumes
-        .get(&key)
-        .is_none_or(|record| record.mirror.is_some() || ledger.roster.contains_key(&record.copy.node));
-    let set_aside = ledger.volumes.of_owner(&key.job.owner).filter(|(other, record)| {
-        is_kept && record.set_aside_from.as_ref() == Some(&key) && before.volumes.get(other).is_none()
-    });
-    let kept = set_aside.map(|(other, _)| other).next();
-    let node = before.volumes.get(&key).map(|record| record.node_name.clone()).unwrap_or_default();
-    let mut text = format!("{} let it start with empty volumes{remark}", cx.by());
-    text.extend(kept.map(|kept| format!("; {node} keeps the old ones as {kept}")));
-    cx.record(EventRecord { index: Some(key.index), ..of_job("volume_set_aside", &key.job, text) });
-    Ok(document(&key, kept, node))
 }
 
 /// Checks that the task is still waiting for its volumes. Their node may have returned since the user last
@@ -63,12 +68,19 @@ async fn check_needs_other_volumes(cx: &Context<'_>, key: &VolumeKey) -> Result<
     Err(Refusal::conflict(message, &hint))
 }
 
-pub(crate) async fn rename(cx: &Context<'_>, from: VolumeKey, to: VolumeKey) -> Decided<VolumesRenamed> {
-    let text = format!("{} gave it the volumes of {from}{}", cx.by(), cx.remark());
-    let event = EventRecord { index: Some(to.index), ..of_job("volume_renamed", &to.job, text) };
-    cx.commit(Command::Volumes(VolumeStep::Rename { from: from.clone(), to: to.clone() }), event).await?;
-    let node = cx.ledger().volumes.get(&to).map(|record| record.node_name.clone()).unwrap_or_default();
-    Ok(document(&from, Some(&to), node))
+impl ChangeHandler for calls::RenameVolumes {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let from = VolumeKey { job: cx.key(&self.job), index: self.index };
+        let job = JobKey { owner: from.job.owner.clone(), name: self.to_job.clone() };
+        let to = VolumeKey { job, index: self.to_index };
+        let text = format!("{} gave it the volumes of {from}{}", cx.by(), cx.remark());
+        let event = EventRecord { index: Some(to.index), ..of_job("volume_renamed", &to.job, text) };
+        cx.commit(Command::Volumes(VolumeStep::Rename { from: from.clone(), to: to.clone() }), event).await?;
+        let node = cx.ledger().volumes.get(&to).map(|record| record.node_name.clone()).unwrap_or_default();
+        Ok(document(&from, Some(&to), node))
+    }
 }
 
 fn document(from: &VolumeKey, to: Option<&VolumeKey>, node: String) -> VolumesRenamed {
@@ -81,27 +93,29 @@ fn document(from: &VolumeKey, to: Option<&VolumeKey>, node: String) -> VolumesRe
     }
 }
 
-/// Removes deleted volumes from the ledger. Waits for the node's report first, because the placer would
-/// record the volumes again as long as it still sees them.
-pub(crate) async fn forget(
-    cx: &Context<'_>,
-    key: VolumeKey,
-    node: NodeId,
-    names: &BTreeSet<String>,
-) -> Decided<VolumesForgotten> {
-    let deadline = Instant::now() + REPORT_TIMEOUT;
-    while !discards_mirror(cx, &key, node, names)?
-        && !is_known_deleted(cx, key.clone(), node, names.clone()).await
-    {
-        if Instant::now() >= deadline {
-            let message = format!("{} has not reported that the volumes are deleted", cx.cell.name(node));
-            return Err(Refusal::new(ErrorCode::Unreachable, message, Some("repeat the command")).into());
+impl ChangeHandler for calls::ForgetVolumes {
+    type State = ();
+
+    /// Removes deleted volumes from the ledger. Waits for the node's report first, because the placer would
+    /// record the volumes again as long as it still sees them.
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let key = VolumeKey { job: cx.key(&self.job), index: self.index };
+        let node = self.node;
+        let names = &self.names;
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        while !discards_mirror(cx, &key, node, names)?
+            && !is_known_deleted(cx, key.clone(), node, names.clone()).await
+        {
+            if Instant::now() >= deadline {
+                let message = format!("{} has not reported that the volumes are deleted", cx.cell.name(node));
+                return Err(Refusal::new(ErrorCode::Unreachable, message, Some("repeat the command")).into());
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        sleep(POLL_INTERVAL).await;
+        let (_, changed) =
+            cx.propose(Command::Volumes(VolumeStep::Deleted { key, node, names: names.clone() })).await?;
+        Ok(VolumesForgotten { changed })
     }
-    let (_, changed) =
-        cx.propose(Command::Volumes(VolumeStep::Deleted { key, node, names: names.clone() })).await?;
-    Ok(VolumesForgotten { changed })
 }
 
 /// Whether the deletion empties a mirror. Its nodes delete their copies only after the ledger has changed.
