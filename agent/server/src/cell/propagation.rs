@@ -85,21 +85,22 @@ async fn newest_index(cell: &Cell) -> Option<u64> {
 async fn survey(containers: &Containers, index: u64, secret: Option<SecretKey>) -> Propagation {
     let cell = &containers.cell;
     let ledger = cell.state();
-    let name = |node: NodeId| {
-        ledger.roster.get(&node).map_or_else(|| node.to_string(), |member| member.name.clone())
-    };
     let needs_proxy = secret.as_ref().is_some_and(is_proxy_configuration);
     let SecretUsers { jobs, restarted } = secret.map(|secret| users_of(&ledger, &secret)).unwrap_or_default();
     let lacks_proxy = needs_proxy && jobs.is_empty();
     // This node comes first, because an outdated ledger could lack nodes and jobs.
     if ledger.applied < index || lacks_proxy || confirm(containers, index, &jobs).await.is_err() {
-        return Propagation { index: Some(index), pending: vec![name(cell.me())], ..Propagation::default() };
+        return Propagation {
+            index: Some(index),
+            pending: vec![ledger.member_name(cell.me())],
+            ..Propagation::default()
+        };
     }
     let (mut asked, down) = cell.ask_members(&ask::ConfirmApplied { index, jobs }, RESPONSE_TIMEOUT);
     let mut pending = Vec::new();
     while let Some((node, response)) = asked.next().await {
         if response.is_err() {
-            pending.push(name(node));
+            pending.push(ledger.member_name(node));
         }
     }
     pending.sort();

@@ -52,7 +52,8 @@ pub struct Workers {
     journal: Journal,
     identity: IdentityHandle,
     images: Images,
-    quiet_until: QuietUntil,
+    /// The monotonic time, in milliseconds, until which rejections are not recorded as events.
+    quiet_until: AtomicU64,
 }
 
 impl Workers {
@@ -67,10 +68,6 @@ impl Workers {
         }
     }
 }
-
-/// The monotonic time, in milliseconds, until which rejections are not recorded as events.
-#[derive(Default)]
-pub(crate) struct QuietUntil(AtomicU64);
 
 /// Checks whether a stream or request from the node `from` may be served. `what` describes the request in the
 /// event that records a rejection.
@@ -94,7 +91,7 @@ pub fn check(
     }
     let name = workers.cell.name(from);
     let now_ms = clock::now().mono_ms;
-    let QuietUntil(quiet) = &workers.quiet_until;
+    let quiet = &workers.quiet_until;
     if quiet.load(Ordering::Relaxed) <= now_ms {
         quiet.store(now_ms + EVENT_INTERVAL.as_millis() as u64, Ordering::Relaxed);
         workers.journal.add(of_node(
