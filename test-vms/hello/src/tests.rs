@@ -56,7 +56,7 @@ fn parses_the_listen_address() {
     ] {
         let listen = listen.parse().unwrap();
         let expected = Args { listen, listen_after: None, tick: None, exit_after: None, broken: None };
-        assert_eq!(args(&["--listen", given]), Ok(expected));
+        assert_eq!(args(&["--listen", given]).unwrap(), expected);
         assert!(args(&[&format!("--listen={given}")]).is_ok());
     }
     let port = Args::parse([], Some("20001".to_owned())).unwrap();

@@ -345,7 +345,7 @@ impl Stage {
             "node-removed" => Event::NodeRemoved,
             // `gate RUN THOUSANDTHS`, or the reason why the metric has no value.
             "gate" => {
-                let figure = words[2].parse().map_err(|_| model::error::Refusal::failed(rest(2)));
+                let figure = words[2].parse().map_err(|_| Refusal::failed(rest(2)));
                 Event::GateRead { run: words[1].parse().unwrap(), figure }
             }
             "capacity" => Event::CapacityChanged(Resources::new(words[1].parse().unwrap(), 1 << 30)),

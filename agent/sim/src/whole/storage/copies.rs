@@ -6,8 +6,7 @@ use agent_core::mirrors::{
     Admission, CopyFacts, CopyMemory, DiskImage, Mount, Observation, Record, Step, admit,
 };
 use ledger::{Answer, Command, Ledger, MirrorChange, MirrorStep, PairChange};
-use mirror_core::DiskError;
-use mirror_core::{Disk as _, Primary, Stored};
+use mirror_core::{Disk as _, DiskError, Primary, Stored};
 use model::{
     ids::{Generation, NodeId},
     mirror::MirrorId,

@@ -6,8 +6,8 @@ use agent_core::{
     event::{ContainerExit, Event, Fault, RunEvent, RunId},
     mirrors::{LocalCopies, MirroredIndex, StartStep, next_start_step},
 };
-use model::error::Refusal;
 use model::{
+    error::Refusal,
     ids::{Generation, NodeId},
     job::container::Container,
     mirror::MirrorId,
