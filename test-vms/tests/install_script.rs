@@ -14,7 +14,7 @@ const STAND_INS: &str = r#"
 "#;
 
 /// Returns the output of the script, or its errors. A script that fails must not have run anything as root.
-fn install(release: &Path, key: &str, system: &str) -> Result<String, String> {
+fn install(release: &Path, key: &str, system: &str) -> std::io::Result<String> {
     let output = Command::new("bash")
         .args(["-c", &format!("{STAND_INS}{SCRIPT}")])
         .env("COVEY_DOWNLOAD_URL", format!("file://{}", release.display()))
@@ -26,7 +26,7 @@ fn install(release: &Path, key: &str, system: &str) -> Result<String, String> {
         return Ok(String::from_utf8(output.stdout).unwrap());
     }
     assert!(output.stdout.is_empty(), "{output:?}");
-    Err(String::from_utf8(output.stderr).unwrap())
+    Err(std::io::Error::other(String::from_utf8(output.stderr).unwrap()))
 }
 
 #[testing::needs(tools)]
@@ -40,7 +40,7 @@ fn a_signed_package_is_installed() {
 #[test]
 fn a_wrong_or_missing_signature_installs_nothing() {
     let files = release();
-    let error = |key| install(files.path(), key, LINUX).unwrap_err();
+    let error = |key| install(files.path(), key, LINUX).unwrap_err().to_string();
     assert!(error(OTHER_KEY).contains("wrong signature"));
     fs::write(files.path().join("SHA256SUMS"), "changed").unwrap();
     assert!(error(KEY).contains("wrong signature"));
@@ -54,14 +54,14 @@ fn a_truncated_package_is_not_installed_with_or_without_a_key() {
     let files = release();
     fs::write(files.path().join("covey_amd64.deb"), "a stand-in").unwrap();
     for key in [KEY, ""] {
-        let error = install(files.path(), key, LINUX).unwrap_err();
+        let error = install(files.path(), key, LINUX).unwrap_err().to_string();
         assert!(error.contains("wrong checksum"), "{error}");
     }
 }
 
 #[test]
 fn an_unsupported_system_is_named() {
-    let error = |system| install(release().path(), KEY, system).unwrap_err();
+    let error = |system| install(release().path(), KEY, system).unwrap_err().to_string();
     assert!(error("FreeBSD amd64").contains("unsupported system: FreeBSD"));
     assert!(error("Linux riscv64").contains("unsupported processor: riscv64"));
 }

@@ -46,14 +46,14 @@ fn handle(mut stream: TcpStream) -> io::Result<()> {
         Request::Run { argv, env, dir, terminal } => {
             let dir = if dir.is_dir() { &dir } else { Path::new("/") };
             let running = build_command(&argv, env, EXEC_CGROUP)
-                .and_then(|command| Running::start(command, dir, terminal).map_err(|why| why.to_string()));
+                .and_then(|command| Ok(Running::start(command, dir, terminal)?));
             match running {
                 Ok(running) => running.forward(stream, &out)?,
-                Err(why) => Response::No(why),
+                Err(why) => Response::No(why.to_string()),
             }
         }
         Request::Start { argv, env, log } => {
-            start_agent(&argv, env, &log).map_or_else(Response::No, |()| Response::Yes)
+            start_agent(&argv, env, &log).map_or_else(|why| Response::No(why.to_string()), |()| Response::Yes)
         }
         Request::Processes => Response::Processes(processes()),
         Request::Connects { socket } => match UnixStream::connect(socket) {
@@ -69,8 +69,12 @@ fn locked(out: &Mutex<TcpStream>) -> MutexGuard<'_, TcpStream> {
 }
 
 /// A command in its own session, in the given cgroup.
-fn build_command(argv: &[OsString], env: Vec<(OsString, OsString)>, cgroup: &str) -> Result<Command, String> {
-    let [program, args @ ..] = argv else { return Err("there is no command".to_owned()) };
+fn build_command(
+    argv: &[OsString],
+    env: Vec<(OsString, OsString)>,
+    cgroup: &str,
+) -> Result<Command, Box<dyn std::error::Error>> {
+    let [program, args @ ..] = argv else { return Err("there is no command".into()) };
     let procs = Path::new(cgroup).join("cgroup.procs");
     let procs =
         File::options().write(true).open(&procs).map_err(|why| format!("{}: {why}", procs.display()))?;
@@ -85,10 +89,14 @@ fn build_command(argv: &[OsString], env: Vec<(OsString, OsString)>, cgroup: &str
     Ok(command)
 }
 
-fn start_agent(argv: &[OsString], env: Vec<(OsString, OsString)>, log: &Path) -> Result<(), String> {
+fn start_agent(
+    argv: &[OsString],
+    env: Vec<(OsString, OsString)>,
+    log: &Path,
+) -> Result<(), Box<dyn std::error::Error>> {
     let mut command = build_command(argv, env, AGENT_CGROUP)?;
     let spawned = log_to(command.current_dir("/"), log)?.spawn();
-    let mut child = spawned.map_err(|why| why.to_string())?;
+    let mut child = spawned?;
     thread::spawn(move || child.wait());
     Ok(())
 }

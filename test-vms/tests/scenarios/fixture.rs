@@ -313,8 +313,8 @@ health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
     }
 
     /// The tasks of a job, as a host lists them.
-    pub(crate) fn tasks(&self, host: &str, job: &str) -> Result<Vec<Task>, String> {
-        let list = self.json(host, &["tasks", job]).map_err(|why| why.to_string())?;
+    pub(crate) fn tasks(&self, host: &str, job: &str) -> test_vms::Result<Vec<Task>> {
+        let list = self.json(host, &["tasks", job])?;
         list["items"]
             .as_array()
             .unwrap()

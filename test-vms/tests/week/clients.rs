@@ -126,7 +126,7 @@ impl<'a> Clients<'a> {
         };
         let request = Request { kind, number, open: begun..Instant::now(), succeeded: result.is_ok() };
         if let Err(why) = result {
-            self.report_failure(&request, &why);
+            self.report_failure(&request, &why.to_string());
         }
         self.requests.lock().unwrap().push(request);
     }
@@ -201,20 +201,23 @@ impl<'a> Clients<'a> {
 /// Waits until a port of a host serves a page that contains `expected`.
 pub(crate) fn wait_http(team: &Team, host: &str, port: u16, expected: &str) {
     let at = team.address(host, port);
-    team.until(&format!("{host} serves port {port}"), || team.outside(|| http(&[at], "GET /", "", expected)));
+    team.until(&format!("{host} serves port {port}"), || {
+        team.outside(|| http(&[at], "GET /", "", expected)).map_err(|why| why.to_string())
+    });
 }
 
 /// Waits until a host serves the notes with a valid certificate.
 pub(crate) fn wait_https(team: &Team, browser: &Client, host: &str) {
     let at = team.address(host, 443);
-    let get = || team.outside(|| https(browser, &[at], "GET /", "", "visits"));
+    let get = || team.outside(|| https(browser, &[at], "GET /", "", "visits")).map_err(|why| why.to_string());
     team.until(&format!("{host} serves https://{DOMAIN}"), get);
 }
 
-fn http(addresses: &[SocketAddr], what: &str, body: &str, expected: &str) -> Result<(), String> {
+fn http(addresses: &[SocketAddr], what: &str, body: &str, expected: &str) -> io::Result<()> {
     let (at, stream) = connect(addresses, |at, timeout| TcpStream::connect_timeout(&at, timeout))?;
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    exchange(BufReader::new(stream), what, body, expected).map_err(|why| format!("{at}: {why}"))
+    exchange(BufReader::new(stream), what, body, expected)
+        .map_err(|why| io::Error::other(format!("{at}: {why}")))
 }
 
 fn https(
@@ -223,17 +226,17 @@ fn https(
     what: &str,
     body: &str,
     expected: &str,
-) -> Result<(), String> {
+) -> io::Result<()> {
     let (at, stream) = connect(addresses, |at, timeout| browser.connect(at, DOMAIN, timeout))?;
     stream.get_ref().sock.set_read_timeout(Some(TIMEOUT)).unwrap();
-    exchange(stream, what, body, expected).map_err(|why| format!("{at}: {why}"))
+    exchange(stream, what, body, expected).map_err(|why| io::Error::other(format!("{at}: {why}")))
 }
 
 /// Tries each address briefly, and then waits longer for the addresses that were silent. A refusal is final.
 fn connect<T>(
     addresses: &[SocketAddr],
     open: impl Fn(SocketAddr, Duration) -> io::Result<T>,
-) -> Result<(SocketAddr, T), String> {
+) -> io::Result<(SocketAddr, T)> {
     let mut candidates = addresses.to_vec();
     let mut errors = Vec::new();
     for timeout in [FALLBACK_DELAY, TIMEOUT] {
@@ -245,7 +248,7 @@ fn connect<T>(
             }
         }
     }
-    Err(errors.join(", "))
+    Err(io::Error::other(errors.join(", ")))
 }
 
 /// Sends a request. The response must be complete, report success and contain `expected`.

@@ -117,7 +117,7 @@ impl Week<'_> {
     }
 
     fn show(&self, command: &str) {
-        println!("{}", self.team.shell(self.host(), command).unwrap_or_else(|said| said));
+        println!("{}", self.team.shell(self.host(), command).unwrap_or_else(|said| said.to_string()));
     }
 
     fn host(&self) -> &'static str {

@@ -56,7 +56,7 @@ fn add_machines(team: &Team) {
         team.add_bare(server);
         team.shell(server, &format!("sh -e sshd.sh '{root}' '{key}'; /usr/sbin/sshd")).unwrap();
         let login = format!("ssh -n {} true", root_at(team, server));
-        team.until(&format!("{server} accepts ssh"), || team.shell(LAPTOP, &login));
+        team.until(&format!("{server} accepts ssh"), || Ok(team.shell(LAPTOP, &login)?));
     }
 }
 
@@ -68,7 +68,7 @@ fn first_service(team: &Team) {
     let mut covey = team.lab.exec(LAPTOP, "covey").unwrap();
     let log = File::create(team.path("dev.log")).unwrap();
     let dev = KillOnDrop(covey.arg("dev").stdin(Stdio::null()).stdout(log).spawn().unwrap());
-    team.until("`covey dev` is ready", || team.shell(LAPTOP, "grep 'is ready' dev.log"));
+    team.until("`covey dev` is ready", || Ok(team.shell(LAPTOP, "grep 'is ready' dev.log")?));
     team.run(LAPTOP, "covey image push nginx.tar --name nginx:1.27");
     team.run(LAPTOP, "covey run -d --name web -p 8080:80 --wait nginx:1.27");
     team.run(LAPTOP, "curl -s 127.0.0.1:8080 | grep 'Welcome to nginx'");

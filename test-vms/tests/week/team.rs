@@ -143,7 +143,7 @@ impl Team {
 
     /// Runs a shell command and returns its stdout, or all its output if it fails. The prompt `ann@h2` runs
     /// it on h2 with the logins of ann.
-    pub(crate) fn shell(&self, prompt: &str, command: &str) -> Result<String, String> {
+    pub(crate) fn shell(&self, prompt: &str, command: &str) -> test_vms::Result<String> {
         let (user, host) = prompt.split_once('@').unwrap_or(("root", prompt));
         let files = self.files.path().display();
         // A virtual machine gets covey from the package.
@@ -155,15 +155,19 @@ impl Team {
             "export PATH=/usr/sbin:/usr/bin:/sbin:/bin; unset http_proxy https_proxy HTTP_PROXY HTTPS_PROXY\n\
              {enter}; export XDG_CONFIG_HOME=$PWD/{user}\n{command}"
         );
-        let mut shell = self.lab.exec(host, "/usr/bin/timeout").map_err(|why| why.to_string())?;
+        let mut shell = self.lab.exec(host, "/usr/bin/timeout")?;
         shell.arg(self.timeout.as_secs().to_string()).args(["/bin/sh", "-ec", &script]);
         let output = shell.env("DEBIAN_FRONTEND", "noninteractive").stdin(Stdio::null()).output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         let stderr = String::from_utf8_lossy(&output.stderr);
-        if output.status.success() { Ok(stdout) } else { Err(format!("{stdout}{stderr}{}", output.status)) }
+        if output.status.success() {
+            Ok(stdout)
+        } else {
+            Err(test_vms::Error::Missing(format!("{stdout}{stderr}{}", output.status)))
+        }
     }
 
-    fn timed(&self, prompt: &str, command: &str) -> Result<String, String> {
+    fn timed(&self, prompt: &str, command: &str) -> test_vms::Result<String> {
         let begun = Instant::now();
         let result = self.shell(prompt, command);
         let words: Vec<_> =
@@ -179,7 +183,7 @@ impl Team {
 
     /// A command of the story, which must fail for this reason.
     pub(crate) fn refused(&self, prompt: &str, command: &str, reason: &str) {
-        let said = self.timed(prompt, command).expect_err(command);
+        let said = self.timed(prompt, command).expect_err(command).to_string();
         assert!(said.contains(reason), "`{command}` did not say `{reason}`\n{said}");
     }
 

@@ -46,7 +46,7 @@ fn quadruple_the_load(cell: Cell, shrink: impl Fn(&Cell, &Service)) {
     let services = services(&cell);
     for service in &services {
         cell.run("h1", &service.job_file(&cell, MAX_COUNT));
-        cell.wait(&format!("{} responds", service.name), || service.request());
+        cell.wait(&format!("{} responds", service.name), || Ok(service.request()?));
     }
     in_background(&services, Service::send_requests, || {
         for service in &services {
@@ -107,8 +107,9 @@ impl Service {
         cell.file(&format!("{name}.toml"), &text)
     }
 
-    fn request(&self) -> Result<(), String> {
-        get(self.server, self.name, self.path).map_err(|why| format!("{}: {why}", self.name))
+    fn request(&self) -> test_vms::Result<()> {
+        get(self.server, self.name, self.path)
+            .map_err(test_vms::Error::context(format!("reach {}", self.name)))
     }
 
     /// Acts as one client, and panics if it loses a request.

@@ -66,7 +66,7 @@ fn nginx_wakes_by_name_port_and_domain_without_losing_a_request_even_without_a_p
         }
     }
     for server in &servers {
-        cell.wait(&format!("{} responds", server.job), || server.time_request(&cell));
+        cell.wait(&format!("{} responds", server.job), || Ok(server.time_request(&cell)?));
     }
 
     println!("with a placer:");
@@ -106,7 +106,7 @@ fn a_connection_that_the_policy_refuses_wakes_nothing() {
         }
     }
     // Once a later connection has woken its server, the node has dealt with the earlier ones too.
-    cell.wait("the other server wakes", || control.time_request(&cell));
+    cell.wait("the other server wakes", || Ok(control.time_request(&cell)?));
     assert_eq!(awake_servers(&cell, &hosts), 1);
     assert_eq!(cell.tasks("h1", &server.job).unwrap()[0].state, "sleeping");
     server.time_request(&cell).unwrap();
@@ -187,7 +187,7 @@ impl Server {
     }
 
     /// Sends one request without any retry, and returns how long the response took.
-    fn time_request(&self, cell: &Cell) -> Result<Duration, String> {
+    fn time_request(&self, cell: &Cell) -> test_vms::Result<Duration> {
         let server = match self.route {
             Route::Name => return time_in_client(cell, FETCH, &self.job),
             Route::Port(port) => address(cell, "h1", port)?,
@@ -197,7 +197,7 @@ impl Server {
             let begun = Instant::now();
             Ok(get(server, &self.job, "/").map(|()| begun.elapsed()))
         })?;
-        timed.map_err(|why| why.to_string())
+        timed.map_err(test_vms::Error::context("fetch the page"))
     }
 }
 
@@ -219,7 +219,7 @@ fn run_cycles(cell: &Cell, servers: &[Server], hosts: &[String]) {
 }
 
 /// Runs a script that prints a number of microseconds in the task `client/0`.
-fn time_in_client(cell: &Cell, script: &str, argument: &str) -> Result<Duration, String> {
+fn time_in_client(cell: &Cell, script: &str, argument: &str) -> test_vms::Result<Duration> {
     let output = cell.covey("h1", &["exec", "client/0", "--", "bash", "-ec", script, argument])?;
     Ok(Duration::from_micros(output.trim().parse().unwrap()))
 }

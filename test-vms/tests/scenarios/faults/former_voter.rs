@@ -1,6 +1,6 @@
 use crate::scenarios::fixture::Cell;
 
-fn voters(cell: &Cell, seen_by: &str) -> Result<Vec<String>, String> {
+fn voters(cell: &Cell, seen_by: &str) -> test_vms::Result<Vec<String>> {
     let nodes = cell.nodes(seen_by)?;
     let voters = nodes.iter().filter(|node| node["voter"] == true);
     Ok(voters.map(|node| node["name"].as_str().unwrap().to_owned()).collect())

@@ -52,7 +52,7 @@ fn updates_go_on_or_back_and_cost_no_request() {
     cell.start_agent(&placer).unwrap();
     cell.covey(other, &["rollback", "web"]).unwrap();
     cell.wait("all tasks have the first version again", || {
-        let tasks = cell.tasks(other, "web").map_err(|why| why.to_string())?;
+        let tasks = cell.tasks(other, "web")?;
         let job = cell.json(other, &["job", "web"]).map_err(|why| why.to_string())?;
         let old =
             job["tasks"].as_array().unwrap().iter().all(|task| task["version"] == 1 && task["ready"] == true);

@@ -69,9 +69,9 @@ impl Database {
         self.cell.wait_running("h1", "pg-db", 1, &hosts).remove(&0).unwrap().node
     }
 
-    fn sql(&self, statement: &str) -> Result<String, String> {
+    fn sql(&self, statement: &str) -> test_vms::Result<String> {
         let command = ["exec", "pg-db/0", "--", "psql", "-U", "postgres", "-qtA", "-c", statement];
-        self.cell.covey("h1", &command).map_err(|why| why.to_string())
+        self.cell.covey("h1", &command)
     }
 
     /// Reads the writers' logs. Returns the rows that were not known before.
@@ -104,7 +104,7 @@ impl Database {
             writing.extend(self.read_acknowledgements().iter().filter_map(|row| row.chars().next()));
         }
         assert_eq!(self.servers.len(), 1, "after {fault}, initdb has run again");
-        let rows = self.cell.wait("the rows can be read", || self.sql("select name from rows"));
+        let rows = self.cell.wait("the rows can be read", || Ok(self.sql("select name from rows")?));
         let rows: BTreeSet<String> = rows.lines().map(str::to_owned).collect();
         let lost: Vec<_> = self.acknowledged.difference(&rows).collect();
         assert!(lost.is_empty(), "after {fault}, these acknowledged rows are lost: {lost:?}");

@@ -17,11 +17,11 @@ services: { r1: *redis, r2: *redis, r3: *redis }
 ";
 
 /// Runs `redis-cli` in a member. The timeout ends a `--cluster create` whose members never join.
-fn redis_cli(cell: &Cell, member: &str, words: &str) -> Result<String, String> {
+fn redis_cli(cell: &Cell, member: &str, words: &str) -> test_vms::Result<String> {
     let task = format!("redis-{member}/0");
     let mut args = vec!["exec", &task, "--", "timeout", "90", "redis-cli"];
     args.extend(words.split(' '));
-    Ok(cell.covey("h1", &args)?)
+    cell.covey("h1", &args)
 }
 
 #[testing::needs(root, tools)]
@@ -32,7 +32,9 @@ fn redis_cluster_forms_and_redirects_its_clients_to_each_member() {
     load(&cell, &redis_image());
     cell.run("h1", &cell.file("compose.yaml", COMPOSE));
     for member in MEMBERS {
-        cell.wait(&format!("r1 reaches {member}"), || redis_cli(&cell, "r1", &format!("-h {member} ping")));
+        cell.wait(&format!("r1 reaches {member}"), || {
+            Ok(redis_cli(&cell, "r1", &format!("-h {member} ping"))?)
+        });
     }
 
     redis_cli(&cell, "r1", "--cluster create r1:6379 r2:6379 r3:6379 --cluster-yes").unwrap();

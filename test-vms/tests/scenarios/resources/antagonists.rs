@@ -32,8 +32,8 @@ volumes = [{ tmpfs = "64MiB", path = "/scratch" }]"#;
     assert!(cell.http_get(&web, "/healthz").contains("200 OK"));
     assert!(forks() < 64);
 
-    let used = || -> Result<u64, String> {
-        let task: Value = cell.json("h1", &["task", "hider/0"]).map_err(|why| why.to_string())?;
+    let used = || -> test_vms::Result<u64> {
+        let task: Value = cell.json("h1", &["task", "hider/0"])?;
         Ok(task["usage"]["memory_bytes"].as_u64().unwrap_or_default())
     };
     assert!(cell.http_get(&hider, "/hide?mib=40&at=/scratch").contains("40 MiB hidden"));

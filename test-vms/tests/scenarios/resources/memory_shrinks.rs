@@ -23,8 +23,8 @@ fn a_shrinking_host_evicts_the_free_band() {
     assert!(cell.http_get(&web, "/alloc?mib=110").contains("110 MiB kept"));
     assert!(cell.http_get(&rest, "/alloc?mib=200").contains("200 MiB kept"));
 
-    let gave_way = || -> Result<bool, String> {
-        let events = cell.json("h1", &["events", "--job", "rest"]).map_err(|why| why.to_string())?;
+    let gave_way = || -> test_vms::Result<bool> {
+        let events = cell.json("h1", &["events", "--job", "rest"])?;
         Ok(events["items"].as_array().unwrap().iter().any(|event| event["kind"] == "evicted"))
     };
     cell.wait("the memory usage is measured", || {

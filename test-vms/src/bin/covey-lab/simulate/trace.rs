@@ -1,6 +1,7 @@
 //! Reads traces of the tasks' usage from CSV files.
 
 use std::{
+    error::Error,
     fs::File,
     io::{self, BufRead, BufReader},
     path::Path,
@@ -70,10 +71,11 @@ fn parse(mut from: impl BufRead, bar: &ProgressBar) -> Result<Trace, ParseError>
         match &places {
             // Empty lines are skipped, except as the header.
             _ if line.is_empty() && number > 1 => {}
-            None => places = Some(head(line).map_err(at)?),
+            None => places = Some(head(line).map_err(|why| at(why.to_string()))?),
             Some((places, columns)) => {
                 // An error in a last line without newline probably means that the file was cut off.
-                let cut_off = |why| at(if whole { why } else { TRUNCATED.into() });
+                let cut_off =
+                    |why: Box<dyn Error>| at(if whole { why.to_string() } else { TRUNCATED.into() });
                 let row = row(line, places, *columns).map_err(cut_off)?;
                 trace.push(&row).map_err(|why| at(why.to_string()))?;
             }
@@ -83,7 +85,7 @@ fn parse(mut from: impl BufRead, bar: &ProgressBar) -> Result<Trace, ParseError>
 }
 
 /// Parses the header: the position of each required column, and the number of all columns.
-fn head(line: &str) -> Result<([usize; COLUMNS.len()], usize), String> {
+fn head(line: &str) -> Result<([usize; COLUMNS.len()], usize), Box<dyn Error>> {
     let names: Vec<&str> = line.split(',').map(str::trim).collect();
     let mut places = [0; COLUMNS.len()];
     for (place, column) in places.iter_mut().zip(COLUMNS) {
@@ -92,13 +94,17 @@ fn head(line: &str) -> Result<([usize; COLUMNS.len()], usize), String> {
             format!("the header lacks the column {column}; a trace needs the columns {}", COLUMNS.join(","))
         })?;
         if found.next().is_some() {
-            return Err(format!("the header has the column {column} twice"));
+            return Err(format!("the header has the column {column} twice").into());
         }
     }
     Ok((places, names.len()))
 }
 
-fn row<'a>(line: &'a str, places: &[usize; COLUMNS.len()], columns: usize) -> Result<TraceRow<'a>, String> {
+fn row<'a>(
+    line: &'a str,
+    places: &[usize; COLUMNS.len()],
+    columns: usize,
+) -> Result<TraceRow<'a>, Box<dyn Error>> {
     let mut fields = [""; COLUMNS.len()];
     let mut found = 0;
     for (at, text) in line.split(',').enumerate() {
@@ -110,7 +116,7 @@ fn row<'a>(line: &'a str, places: &[usize; COLUMNS.len()], columns: usize) -> Re
         found += 1;
     }
     if found != columns {
-        return Err(format!("this line has {found} columns, the header {columns}"));
+        return Err(format!("this line has {found} columns, the header {columns}").into());
     }
     let name = |at: usize| match fields[at] {
         "" => Err(format!("{} is empty", COLUMNS[at])),
@@ -121,7 +127,7 @@ fn row<'a>(line: &'a str, places: &[usize; COLUMNS.len()], columns: usize) -> Re
         _ => Err(format!("{} is {:?}: must be a number, 0 or more", COLUMNS[at], fields[at])),
     };
     if fields[3].parse::<Band>().is_err() {
-        return Err(format!("band is {:?}: must be free, batch, production or monitoring", fields[3]));
+        return Err(format!("band is {:?}: must be free, batch, production or monitoring", fields[3]).into());
     }
     let bytes = |mib: f64| mib * 1048576.0;
     Ok(TraceRow {

@@ -105,7 +105,7 @@ fn full_disks_do_not_damage_the_volume() {
     assert_eq!(cell.notes_on(&primary), "first");
     let full =
         cell.in_task(&primary, "/busybox dd if=/dev/zero of=/data/filler bs=1M oflag=direct").unwrap_err();
-    assert!(full.contains("No space left"), "{full}");
+    assert!(full.to_string().contains("No space left"), "{full}");
     cell.wait_mirror(&primary, "nearly full", |mirror| mirror["used_percent"].as_u64() >= Some(80));
     cell.verify();
 }

@@ -80,7 +80,7 @@ impl Database {
         let cell = &database.cell;
         // Nothing creates the table later, so the clients cannot commit to a database that has started empty.
         let schema = "create table if not exists rows (id bigint primary key)";
-        cell.wait("the table exists", || database.sql(&cell.wait_in_sync().primary, schema));
+        cell.wait("the table exists", || Ok(database.sql(&cell.wait_in_sync().primary, schema)?));
         let interval = if cell.state().unwrap().vms { VM_COMMIT_INTERVAL } else { COMMIT_INTERVAL };
         for node in NODES {
             database.writers.start(
@@ -97,12 +97,12 @@ impl Database {
         SocketAddr::from((self.cell.state().unwrap().hosts[node].addr, PORT))
     }
 
-    pub(super) fn sql(&self, node: &str, statements: &str) -> Result<Vec<String>, String> {
+    pub(super) fn sql(&self, node: &str, statements: &str) -> test_vms::Result<Vec<String>> {
         let address = self.address(node);
         let stream = in_network(self.cell.holder_pid(CLIENT_HOST)?, || Ok(Connection::connect(address)))?;
         let rows =
             stream.and_then(Connection::log_in).and_then(|mut connection| connection.query(statements));
-        rows.map_err(|why| why.to_string())
+        rows.map_err(test_vms::Error::context("query the database"))
     }
 
     pub(super) fn crash(&self, node: &str) {

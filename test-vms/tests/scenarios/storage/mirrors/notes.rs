@@ -30,19 +30,20 @@ volumes = [{{ name = "data", path = "/data"{keys} }}]
         roles
     }
 
-    pub(super) fn in_task(&self, host: &str, script: &str) -> Result<String, String> {
-        Ok(self.covey(host, &["exec", "db/0", "--", "/busybox", "sh", "-ec", script])?)
+    pub(super) fn in_task(&self, host: &str, script: &str) -> test_vms::Result<String> {
+        self.covey(host, &["exec", "db/0", "--", "/busybox", "sh", "-ec", script])
     }
 
     /// Appends a word to the notes, and flushes it.
-    pub(super) fn add_note(&self, host: &str, word: &str) -> Result<String, String> {
+    pub(super) fn add_note(&self, host: &str, word: &str) -> test_vms::Result<String> {
         self.in_task(host, &format!("echo {word} >> /data/notes; /busybox sync /data/notes /data"))
     }
 
     /// Waits until the task runs on `node`, and returns its notes.
     pub(super) fn notes_on(&self, node: &str) -> String {
         self.wait_task_on(node);
-        let notes = self.wait("the notes can be read", || self.in_task(node, "/busybox cat /data/notes"));
+        let notes =
+            self.wait("the notes can be read", || Ok(self.in_task(node, "/busybox cat /data/notes")?));
         notes.trim().replace('\n', " ")
     }
 }
