@@ -116,14 +116,14 @@ mod tests {
     const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\nweb:x:101:102::/srv:/bin/false\nbad line\n";
     const GROUP: &str = "root:x:0:\nweb:x:102:\nlog:x:7:web,other\nadm:x:4:other\n";
 
-    fn user(wanted: &str) -> Result<User, String> {
-        look_up(wanted, PASSWD, GROUP).map_err(|e| e.to_string())
+    fn user(wanted: &str) -> Result<User, Failure> {
+        look_up(wanted, PASSWD, GROUP)
     }
 
     #[test]
     fn names_and_numbers() {
         let web = User { uid: 101, gid: 102, groups: vec![7], home: "/srv".into() };
-        assert_eq!(user("web").as_ref(), Ok(&web));
+        assert_eq!(user("web").unwrap(), web);
         assert_eq!(user("101").unwrap(), web);
         assert_eq!(user("").unwrap(), User { uid: 0, gid: 0, groups: vec![], home: "/root".into() });
         assert_eq!(user("4711").unwrap(), User { uid: 4711, gid: 0, groups: vec![], home: "/".into() });
@@ -133,9 +133,12 @@ mod tests {
 
     #[test]
     fn unknown_users_and_groups_are_named() {
-        assert_eq!(user("nobody").unwrap_err(), "run as nobody: the image has no user nobody in /etc/passwd");
         assert_eq!(
-            user("web:nope").unwrap_err(),
+            user("nobody").unwrap_err().to_string(),
+            "run as nobody: the image has no user nobody in /etc/passwd"
+        );
+        assert_eq!(
+            user("web:nope").unwrap_err().to_string(),
             "run as web:nope: the image has no group nope in /etc/group"
         );
         assert!(look_up("-1", "", "").is_err() && look_up("4294967296", "", "").is_err());

@@ -14,7 +14,7 @@ fn payer(owner: &str) -> Payer {
     Payer { owner: owner.into(), limit_bytes: 1 << 20 }
 }
 
-fn load(world: &World, owner: &str, layer: Tar) -> Result<LoadedImage, String> {
+fn load(world: &World, owner: &str, layer: Tar) -> Result<LoadedImage, Box<dyn std::error::Error>> {
     let archive = layer.bytes();
     let blob = gzip(&archive);
     let image = Image::new(&format!("{owner}:1")).layer_as(
@@ -25,7 +25,7 @@ fn load(world: &World, owner: &str, layer: Tar) -> Result<LoadedImage, String> {
     let dir = image.files().write_dir(&world.dir.path().join("layout"));
     let loaded =
         layout::load_for(Some(&payer(owner)), &Cancellation::NEVER, &world.store, &dir, None, &mut |_, _| {});
-    loaded.map(|mut all| all.remove(0)).map_err(|error| error.to_string())
+    Ok(loaded?.remove(0))
 }
 
 #[testing::needs(root)]
@@ -37,7 +37,7 @@ fn a_bomb_of_bytes_or_inodes_stops_at_the_tenants_limit_and_leaves_nothing() {
         (0..3).fold(Tar::default(), |tar, n| tar.file(&format!("{n}/{}f", "d/".repeat(40)), ""));
     for bomb in [zeros, files, directories] {
         let world = World::new();
-        let error = load(&world, "ann", bomb).unwrap_err();
+        let error = load(&world, "ann", bomb).unwrap_err().to_string();
         assert!(error.contains("covey user quota set ann node-images"), "{error}");
         assert_eq!(world.store.accounts().used_bytes("ann"), 0);
         assert!(world.store.stored_images().unwrap().is_empty());

@@ -40,11 +40,12 @@ fn scripts() {
         .collect();
     names.sort();
     assert_eq!(names.len(), SCRIPTS, "a script is missing, or is new: then change SCRIPTS");
-    let failed: Vec<String> = names.iter().filter_map(|name| check(name).err()).collect();
+    let failed: Vec<String> =
+        names.iter().filter_map(|name| check(name).err()).map(|why| why.to_string()).collect();
     assert!(failed.is_empty(), "{}\nUPDATE=1 rewrites them", failed.join("\n"));
 }
 
-fn check(path: &str) -> Result<(), String> {
+fn check(path: &str) -> Result<(), Box<dyn std::error::Error>> {
     let before = fs::read_to_string(path).unwrap();
     let mut script = Script::new();
     let mut after = String::new();
@@ -68,7 +69,7 @@ fn check(path: &str) -> Result<(), String> {
     }
     let at = before.lines().zip(after.lines()).take_while(|(a, b)| a == b).count();
     let line = |text: &str| text.lines().nth(at).unwrap_or("(the end)").to_string();
-    Err(format!("{path}:{}\n  expected: {}\n  got:      {}", at + 1, line(&before), line(&after)))
+    Err(format!("{path}:{}\n  expected: {}\n  got:      {}", at + 1, line(&before), line(&after)).into())
 }
 
 struct Script {

@@ -141,10 +141,10 @@ mod tests {
 
     use super::*;
 
-    fn files_of(dir: &Path, item: &str) -> Result<Value, String> {
+    fn files_of(dir: &Path, item: &str) -> Result<Value, crate::jobfile::JobFileError> {
         let file = dir.join("job.toml");
         fs::write(&file, format!("name = 'a'\n[task]\nimage = 'a'\nfiles = [{item}]\n")).unwrap();
-        let read = crate::jobfile::read(&file, &[]).map_err(|error| error.to_string())?.remove(0);
+        let read = crate::jobfile::read(&file, &[])?.remove(0);
         Ok(read.document["task"]["files"].clone())
     }
 
@@ -162,7 +162,7 @@ mod tests {
             {"path": "/etc/c/bin/b", "base64": "/wA=", "mode": "0555", "signal": "SIGHUP"},
         ]);
         let item = "{ path = '/etc/c/', from = 'conf', signal = 'SIGHUP', template = true }";
-        assert_eq!(files_of(dir.path(), item), Ok(wanted));
+        assert_eq!(files_of(dir.path(), item).unwrap(), wanted);
     }
 
     #[test]
@@ -178,7 +178,7 @@ mod tests {
         let of = |from: &str| files_of(&folder, &format!("{{ path = '/a', from = '{from}' }}"));
         let allowed = [key.clone()];
         for from in ["../job-key", key.to_str().unwrap(), "conf/link", "conf", "up/job-key"] {
-            let error = of(from).unwrap_err();
+            let error = of(from).unwrap_err().to_string();
             assert!(
                 error.contains("job-key is outside the folder") && error.contains("--allow-read"),
                 "{error}"
@@ -198,7 +198,7 @@ mod tests {
         assert!(of("fits").is_ok());
         for (from, why) in [("large", "is too large"), ("none", "No such file"), ("socket", "neither a file")]
         {
-            let error = of(from).unwrap_err();
+            let error = of(from).unwrap_err().to_string();
             assert!(error.contains("job.toml:4:") && error.contains(why), "{error}");
         }
     }

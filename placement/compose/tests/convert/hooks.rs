@@ -24,6 +24,6 @@ fn hooks_become_processes_and_the_console_keys_are_kept() {
 #[test]
 fn a_privileged_hook_is_refused() {
     let file = one("pre_stop: [{command: a, privileged: true}]");
-    let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).err().unwrap();
+    let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).unwrap_err().report;
     assert!(error.contains("c.yaml:3: covey cannot run a hook"), "{error}");
 }

@@ -79,7 +79,7 @@ fn file_with(key: &str) -> Value {
     file
 }
 
-fn convert(file: &Value) -> Result<Stack, String> {
+fn convert(file: &Value) -> Result<Stack, Rejected> {
     with(&[("c.yaml", &format!("{file:#}"))], &Facts::default(), |_| {})
 }
 

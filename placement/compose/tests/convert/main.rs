@@ -47,13 +47,21 @@ impl Disk for Files<'_> {
     }
 }
 
+/// A file that cannot be converted.
+#[derive(Debug, PartialEq)]
+struct Rejected {
+    /// All errors, as the user sees them.
+    report: String,
+}
+
 /// Converts the first file, in the directory `shop`.
-fn with(files: &[(&str, &str)], facts: &Facts, change: impl FnOnce(&mut Input)) -> Result<Stack, String> {
+fn with(files: &[(&str, &str)], facts: &Facts, change: impl FnOnce(&mut Input)) -> Result<Stack, Rejected> {
     let variables = [("SET", "1"), ("EMPTY", "")].map(|(name, value)| (name.into(), value.into())).into();
     let mut input =
         Input { files: vec![files[0].0.into()], directory: "Shop".into(), variables, ..Input::default() };
     change(&mut input);
-    convert(&input, &Files(files), facts).map_err(|errors| errors.iter().map(|e| format!("{e}\n")).collect())
+    convert(&input, &Files(files), facts)
+        .map_err(|errors| Rejected { report: errors.iter().map(|e| format!("{e}\n")).collect() })
 }
 
 fn stack(files: &[(&str, &str)]) -> Stack {
@@ -130,7 +138,7 @@ fn a_reservation_above_the_limit_is_refused_with_its_line() {
             "the CPU reservation of 2 is above the limit of 0.5",
         ),
     ] {
-        let error = with(&[("c.yaml", &one(keys))], &Facts::default(), |_| {}).err().unwrap();
+        let error = with(&[("c.yaml", &one(keys))], &Facts::default(), |_| {}).unwrap_err().report;
         assert!(error.contains("c.yaml:3") && error.contains(wanted), "{error}");
     }
 }
@@ -303,7 +311,7 @@ fn bad_input_is_refused_with_its_line() {
         (one("env_file: none"), ":3: cannot read none"),
     ];
     for (text, wanted) in cases {
-        let error = with(&[("c.yaml", &text)], &Facts::default(), |_| {}).map(drop).unwrap_err();
+        let error = with(&[("c.yaml", &text)], &Facts::default(), |_| {}).map(drop).unwrap_err().report;
         assert!(error.contains(wanted), "{wanted}: {error}");
     }
 }
@@ -455,6 +463,7 @@ configs: { inline: { content: 'is ${SET}' } }
     assert!(
         holder(&[("shop-writer", "db-data"), ("shop-web", "dir-data")])
             .unwrap_err()
+            .report
             .contains("both have data")
     );
 }
@@ -471,7 +480,7 @@ fn a_note_says_that_changes_do_not_reach_a_filled_volume() {
 }
 
 /// Converts a service that mounts the volume `data`, given the top-level `volumes`.
-fn with_volumes(volumes: &str, facts: &Facts) -> Result<Stack, String> {
+fn with_volumes(volumes: &str, facts: &Facts) -> Result<Stack, Rejected> {
     let text = format!("{}volumes: {{ {volumes} }}", one("volumes: ['data:/d']"));
     with(&[("c.yaml", &text)], facts, |_| {})
 }
@@ -515,7 +524,7 @@ fn two_keys_share_a_volume_only_by_name_and_without_settings() {
         "data: { name: db }, logs: { name: db, x-covey: { copies: 2 } }",
         "data: { name: db, x-covey: { copies: 2 } }, logs: { name: db }",
     ] {
-        let error = convert(volumes).unwrap_err();
+        let error = convert(volumes).unwrap_err().report;
         assert!(error.contains("`data` and `logs` would be the same volume"), "{error}");
     }
 }
@@ -562,10 +571,13 @@ fn a_volume_stays_with_its_stack_when_the_services_change() {
     assert_eq!(outcome(pg, vec![other]).unwrap(), [""; 0]);
     let same_job = compose::HeldVolume { stack: Some("shop-pg".into()), ..held_volume("shop-pg-a", "data") };
     assert!(
-        outcome("pg-a: { image: i }", vec![same_job]).unwrap_err().contains("the stack shop-pg also has")
+        outcome("pg-a: { image: i }", vec![same_job])
+            .unwrap_err()
+            .report
+            .contains("the stack shop-pg also has")
     );
     let twice = vec![held_volume("shop-db", "data"), held_volume("shop-pg", "data")];
-    assert!(outcome(pg, twice).unwrap_err().contains("both have data"));
+    assert!(outcome(pg, twice).unwrap_err().report.contains("both have data"));
     let on_path = "pg: { image: i, volumes: ['/srv/pg:/d'] }";
     assert_eq!(
         outcome(on_path, vec![held_volume("shop-db", "host-paths")]).unwrap(),
@@ -581,9 +593,9 @@ fn on_node_loss_is_a_key_of_a_stored_volume() {
         Ok::<_, String>(stack.jobs[0].document["task"]["volumes"][0]["on_node_loss"].clone())
     };
     assert_eq!(convert("{ x-covey: { on_node_loss: empty } }").unwrap(), "empty");
-    assert!(convert("{ x-covey: { on_node_loss: move } }").unwrap_err().contains("cannot be `move`"));
+    assert!(convert("{ x-covey: { on_node_loss: move } }").unwrap_err().report.contains("cannot be `move`"));
     let in_memory = "{ driver_opts: { device: tmpfs }, x-covey: { on_node_loss: empty } }";
-    assert!(convert(in_memory).unwrap_err().contains("cannot have `x-covey`"));
+    assert!(convert(in_memory).unwrap_err().report.contains("cannot have `x-covey`"));
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn a_volume_that_could_not_be_mirrored_is_refused_with_its_line() {
         (file("copies: 2", APP, "scale: 2, volumes: ['data:/data']"), "only one replica"),
         (file("copies: 2", "volumes: ['socket:/socket', '/srv:/srv']", DB), "c.yaml:3: /srv ties `app`"),
     ] {
-        let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).err().unwrap();
+        let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).unwrap_err().report;
         assert!(error.contains(expected), "{error}");
     }
 }

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{job, with};
 
 /// Converts the services `a`, `b` … with these keys.
-fn convert(services: &[&str], facts: &Facts) -> Result<Stack, String> {
+fn convert(services: &[&str], facts: &Facts) -> Result<Stack, Rejected> {
     let lines = services.iter().zip('a'..).map(|(keys, name)| format!("  {name}: {{ image: i, {keys} }}\n"));
     with(&[("c.yaml", &format!("services:\n{}", lines.collect::<String>()))], facts, |_| {})
 }
@@ -56,7 +56,7 @@ fn a_new_service_joins_the_one_that_has_the_files() {
         ..Facts::default()
     };
     assert_eq!(leaders(&convert(&[WRITES, WRITES], &staying(&["shop-b"])).unwrap()), "bb");
-    let error = convert(&[WRITES, WRITES], &staying(&["shop-a", "shop-b"])).unwrap_err();
+    let error = convert(&[WRITES, WRITES], &staying(&["shop-a", "shop-b"])).unwrap_err().report;
     assert!(error.contains("covey volume rm JOB/0/host-paths"), "{error}");
 }
 
@@ -109,14 +109,14 @@ fn the_constraints_of_all_services_choose_the_node() {
     assert_eq!(job(&stack, "shop-a")["require"], json!(["node=h2"]));
 
     for other in ["node=h2", "node != h1", "node in (h2, h3)"] {
-        let error = convert(&[&requires("node=h1"), &requires(other)], &Facts::default()).unwrap_err();
+        let error = convert(&[&requires("node=h1"), &requires(other)], &Facts::default()).unwrap_err().report;
         assert!(error.starts_with("c.yaml:3: shop-a and shop-b must run on one node"), "{error}");
         assert!(error.contains("/srv/app") && error.contains("paths: per-node"), "{error}");
     }
     for other in ["node=h1", "node!=h2", "node in (h1,h2)", "rack=r2", "kernel>=5"] {
         convert(&[&requires("node=h1"), &requires(other)], &Facts::default()).unwrap();
     }
-    let error = convert(&["x-covey: { paths: own }"], &Facts::default()).unwrap_err();
+    let error = convert(&["x-covey: { paths: own }"], &Facts::default()).unwrap_err().report;
     assert!(error.contains("use shared (the default) or per-node"), "{error}");
 }
 
@@ -130,7 +130,7 @@ fn two_stacks_cannot_require_different_nodes_for_one_path() {
     };
     let opted_out = format!("{WRITES}, x-covey: {{ require: [node=h2], paths: per-node }}");
     for facts in [existing(&requires("node=h1"), None), existing(WRITES, Some("h1"))] {
-        let error = convert(&[&requires("node=h2")], &facts).unwrap_err();
+        let error = convert(&[&requires("node=h2")], &facts).unwrap_err().report;
         assert!(error.contains("blog-a of the stack blog") && error.contains("paths: per-node"), "{error}");
         convert(&[&opted_out], &facts).unwrap();
         let warns = |keys: &str| {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::{assert_converted, job, notes, one, stack, with};
 
 /// Converts the mounts of a service in a file that defines the volume `v`.
-fn mounts(items: &str, definition: &str) -> Result<Value, String> {
+fn mounts(items: &str, definition: &str) -> Result<Value, Rejected> {
     let text = format!("{}volumes: {{ v: {definition} }}", one(&format!("volumes: [{items}]")));
     let stack = with(&[("c.yaml", &text)], &Facts::default(), |_| {})?;
     Ok(job(&stack, "shop-a")["task"]["volumes"].clone())
@@ -17,7 +17,7 @@ fn a_volume_may_have_two_paths_but_two_volumes_never_become_one() {
     let at = |path: &str| json!({"name": "v", "path": path, "of_stack": true});
     assert_eq!(mounts("'v:/a', 'v:/b'", "{}").unwrap(), json!([at("/a"), at("/b")]));
     assert_eq!(mounts("'/srv:/a/', 'v:/a'", "{}").unwrap(), json!([at("/a")]));
-    assert!(mounts("/x/y, /x-y", "{}").unwrap_err().contains("would be the same volume"));
+    assert!(mounts("/x/y, /x-y", "{}").unwrap_err().report.contains("would be the same volume"));
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn driver_options_may_be_empty_or_a_bind() {
         convert("type: none, o: 'rbind,ro', device: /srv").unwrap(),
         json!([{"host": "/srv", "path": "/a", "stay": true}])
     );
-    assert!(convert("type: cifs, device: //nas/a").unwrap_err().contains("volume drivers"));
+    assert!(convert("type: cifs, device: //nas/a").unwrap_err().report.contains("volume drivers"));
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn an_nfs_share_is_recognised_in_its_usual_spellings() {
         convert("type: nfs, o: 'addr=fd00::1,ro,nfsvers=4,soft', device: ':/'").unwrap(),
         json!([{"nfs": "[fd00::1]:/", "path": "/a", "read_only": true, "options": "nfsvers=4,soft"}])
     );
-    assert!(convert("type: nfs, device: ':/b'").unwrap_err().contains("names no server"));
+    assert!(convert("type: nfs, device: ':/b'").unwrap_err().report.contains("names no server"));
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn the_error_about_dockers_socket_names_the_replacement() {
         ("amir20/dozzle", "`covey logs`"),
     ] {
         let text = format!("services: {{ a: {{ volumes: ['/run/docker.sock:/s'], image: {image} }} }}");
-        let error = with(&[("c.yaml", &text)], &Facts::default(), |_| {}).unwrap_err();
+        let error = with(&[("c.yaml", &text)], &Facts::default(), |_| {}).unwrap_err().report;
         assert!(error.contains(wanted), "{error}");
     }
 }

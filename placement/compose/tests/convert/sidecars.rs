@@ -25,7 +25,7 @@ fn the_names_and_ports_of_a_sidecar_belong_to_its_main_service() {
 #[test]
 fn a_cycle_of_shared_networks_is_refused_with_its_line() {
     let file = pair("network_mode: 'service:b'", "network_mode: 'service:a'");
-    let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).unwrap_err();
+    let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).unwrap_err().report;
     assert!(error.contains("c.yaml:4: `network_mode` has a cycle: a → b → a"), "{error}");
 }
 
@@ -56,7 +56,7 @@ fn volumes_from_includes_anonymous_volumes_and_those_of_the_image() {
 fn sharing_pid_is_refused_if_only_one_service_has_a_user_namespace() {
     let sidecar = "pid: 'service:a', privileged: true";
     let file = pair("init: true", sidecar);
-    let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).unwrap_err();
+    let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).unwrap_err().report;
     assert!(
         error.contains("c.yaml:4: shop-b cannot share `pid` with shop-a, because only shop-a"),
         "{error}"

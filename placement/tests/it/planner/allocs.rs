@@ -1,7 +1,7 @@
 //! Allocs and rebalancing, with the real ledger and planner in a forecast.
 
 use ledger::{Command, Expect, NewQuota, UpdateVerb};
-use model::{ids::NodeId, job::Band, resources::CPU};
+use model::{error::Refusal, ids::NodeId, job::Band, resources::CPU};
 use placement::{
     forecast::Forecast,
     plan::{Plan, plan},
@@ -30,12 +30,12 @@ impl Cell {
         cell
     }
 
-    fn submit(&mut self, name: &str, keys: Value) -> Result<(), String> {
+    fn submit(&mut self, name: &str, keys: Value) -> Result<(), Refusal> {
         let job = job("me", name);
         let document = document(name, keys);
         let images = [("hello:1".into(), DIGEST.into())].into();
         let submit = Command::submit(job, document, images, Expect::Any);
-        self.0.apply(submit).map_err(|refusal| refusal.message)
+        self.0.apply(submit)
     }
 
     fn run(&mut self, name: &str, keys: Value) -> Vec<usize> {
@@ -171,7 +171,7 @@ fn running_allocs_give_no_quota_back() {
     let quota = NewQuota { capacity: limits.clone(), limits, until_ms: None, force: false };
     cell.0.apply(Command::SetQuota { owner: "me".into(), band: Band::Batch, quota }).unwrap();
     cell.run("slots", slots(2.0));
-    assert!(cell.submit("slots", slots(1.5)).unwrap_err().contains("cannot shrink while they run"));
+    assert!(cell.submit("slots", slots(1.5)).unwrap_err().message.contains("cannot shrink while they run"));
     cell.0.apply(Command::Stop { job: job("me", "slots"), index: None }).unwrap();
     cell.submit("slots", slots(1.5)).unwrap();
 }
@@ -202,7 +202,7 @@ fn what_cannot_work_is_refused_and_changes_nothing() {
         ("x", json!({"kind": "alloc"}), "is not for an alloc set"),
         ("x", json!({"kind": "alloc", "alloc": "slots", "task": {}}), "is not for an alloc set"),
     ] {
-        let refusal = cell.submit(name, keys).unwrap_err();
+        let refusal = cell.submit(name, keys).unwrap_err().message;
         assert!(refusal.contains(text) && cell.0.ledger.jobs == before, "{refusal}");
     }
 }

@@ -1,6 +1,8 @@
 //! Scheduled runs, deadlines, and jobs after one that fails.
 
-use ledger::{Answer, Command, Completion, Entry, Expect, JobRecord, NewQuota, Role, RunTime, UpdateVerb};
+use ledger::{
+    Answer, Command, Completion, Entry, Expect, JobRecord, NewQuota, Rejection, Role, RunTime, UpdateVerb,
+};
 use model::{
     error::ErrorCode,
     ids::Principal,
@@ -18,15 +20,15 @@ use crate::{
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 
-/// Applies a command. Returns the error message if it is rejected.
-fn apply(world: &mut World, command: Command) -> Result<(), String> {
+/// Applies a command.
+fn apply(world: &mut World, command: Command) -> Result<(), Rejection> {
     match world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, world.view.wall_ms, command)) {
         Answer::Done { .. } => Ok(()),
-        Answer::Refused(rejection) => Err(rejection.to_string()),
+        Answer::Refused(rejection) => Err(rejection),
     }
 }
 
-fn submit(world: &mut World, name: &str, mut keys: Value) -> Result<(), String> {
+fn submit(world: &mut World, name: &str, mut keys: Value) -> Result<(), Rejection> {
     keys["kind"] = json!("batch");
     let document = document(name, keys);
     let images = [("hello:1".into(), DIGEST.into())].into();
@@ -174,8 +176,8 @@ fn a_pause_or_a_new_schedule_leaves_nothing_to_catch_up() {
     at(&mut world, 4 * HOUR);
     at(&mut world, 4 * HOUR + 30 * MINUTE);
     assert_eq!(hours(&world), [4]);
-    assert!(apply(&mut world, trigger()).unwrap_err().contains("a.1 has not ended"));
-    assert!(submit(&mut world, "a", json!({})).unwrap_err().contains("lose its schedule"));
+    assert!(apply(&mut world, trigger()).unwrap_err().to_string().contains("a.1 has not ended"));
+    assert!(submit(&mut world, "a", json!({})).unwrap_err().to_string().contains("lose its schedule"));
 }
 
 #[test]
@@ -184,11 +186,11 @@ fn a_schedule_holds_the_quota_of_one_run() {
     let limits = [(CPU, 3_000)].into_iter().collect();
     let quota = NewQuota { limits, until_ms: None, force: false, capacity: Resources::default() };
     world.entry(Command::SetQuota { owner: "ann".into(), band: Band::Batch, quota });
-    assert!(submit(&mut world, "b", json!({"task.cpu": 2})).unwrap_err().contains("quota"));
+    assert!(submit(&mut world, "b", json!({"task.cpu": 2})).unwrap_err().to_string().contains("quota"));
     (1..=3).for_each(|hour| at(&mut world, hour * HOUR));
     assert_eq!(hours(&world), [1]);
     submit(&mut world, "b", json!({"task.cpu": 1})).unwrap();
-    assert!(apply(&mut world, trigger()).unwrap_err().contains("quota"));
+    assert!(apply(&mut world, trigger()).unwrap_err().to_string().contains("quota"));
 
     world.view.wall_ms = 4 * HOUR;
     let step = Command::StepTimed { steps: timed::due(&world.intent(), &world.view).steps };

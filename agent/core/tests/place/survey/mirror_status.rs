@@ -6,6 +6,7 @@ use agent_core::explain::mirrors::{
 };
 use ledger::{Command, Entry, Ledger, MirrorChange, MirrorStep, PairChange};
 use model::{
+    error::Refusal,
     ids::NodeId,
     mirror::{CopyReport, CopyState, Epoch, MirrorId},
     node::IndexVolumes,
@@ -90,12 +91,10 @@ impl Copies {
         self
     }
 
-    fn promote(&self, on: Option<u64>, accept_loss: bool) -> Result<u64, String> {
+    fn promote(&self, on: Option<u64>, accept_loss: bool) -> Result<u64, Refusal> {
         let request =
             Request { key: db(), on: on.map(NodeId), accept_loss, now_ms: 601_000, keeps_newer_copies: true };
-        promotion::check(&request, &self.ledger.volumes, &self.view)
-            .map(|it| it.node.0)
-            .map_err(|why| why.message)
+        promotion::check(&request, &self.ledger.volumes, &self.view).map(|it| it.node.0)
     }
 }
 
@@ -114,7 +113,7 @@ fn a_mirror_with_one_copy_or_little_space_is_a_problem_even_while_its_task_runs(
 #[test]
 fn a_promotion_names_the_age_and_the_loss_until_the_user_accepts_it() {
     let copies = Copies::new(NodeStatus::Gone).with_secondary(1, true);
-    let refused = copies.promote(None, false).unwrap_err();
+    let refused = copies.promote(None, false).unwrap_err().message;
     assert!(refused.contains("for 10 min") && refused.contains("on n0 will be set aside"), "{refused}");
     assert_eq!(copies.promote(None, true), Ok(1));
 }
@@ -122,7 +121,7 @@ fn a_promotion_names_the_age_and_the_loss_until_the_user_accepts_it() {
 #[test]
 fn a_promotion_needs_a_lost_primary_and_a_consistent_copy() {
     let refused = |primary, consistent| {
-        Copies::new(primary).with_secondary(1, consistent).promote(None, true).unwrap_err()
+        Copies::new(primary).with_secondary(1, consistent).promote(None, true).unwrap_err().message
     };
     assert!(refused(NodeStatus::Live, true).contains("is healthy"));
     assert!(refused(NodeStatus::NotReported, true).contains("not known yet"));
@@ -134,6 +133,6 @@ fn a_promotion_falls_back_to_a_replaced_copy_and_never_guesses_between_two() {
     let rebuilt =
         |consistent| Copies::new(NodeStatus::Gone).with_secondary(1, true).with_secondary(2, consistent);
     assert_eq!(rebuilt(false).promote(None, true), Ok(1));
-    assert!(rebuilt(true).promote(None, true).unwrap_err().contains("several copies"));
+    assert!(rebuilt(true).promote(None, true).unwrap_err().message.contains("several copies"));
     assert_eq!(rebuilt(true).promote(Some(2), true), Ok(2));
 }

@@ -14,9 +14,9 @@ struct CommandLine {
     socket: Option<PathBuf>,
 }
 
-fn parsed(args: &[&str]) -> Result<Config, String> {
-    let line = CommandLine::try_parse_from(["agent"].iter().chain(args)).map_err(|why| why.to_string())?;
-    config(line.agent, line.socket, PathBuf::from("/bin/covey"), None).map_err(|why| why.to_string())
+fn parsed(args: &[&str]) -> Result<Config, Box<dyn std::error::Error>> {
+    let line = CommandLine::try_parse_from(["agent"].iter().chain(args))?;
+    Ok(config(line.agent, line.socket, PathBuf::from("/bin/covey"), None)?)
 }
 
 #[test]
@@ -89,9 +89,9 @@ fn registries_and_image_collection_are_configured_in_the_file() {
     let Settings { default, insecure, ca, mirror, .. } = config.registries;
     assert_eq!((default, insecure, ca), (None, vec!["r:5000".to_string()], vec![PathBuf::from("/ca.pem")]));
     assert_eq!(mirror["docker.io"], ["m".parse::<Mirror>().unwrap()]);
-    let why = written("[registry]\nmirror = { \"docker.io\" = [\"ftp://m\"] }\n").unwrap_err();
+    let why = written("[registry]\nmirror = { \"docker.io\" = [\"ftp://m\"] }\n").unwrap_err().to_string();
     assert!(why.contains("not the address of a mirror"), "{why}");
-    let why = written("[registry.mirror]\nadvertise = [\"10.0.0.4\"]\n").unwrap_err();
+    let why = written("[registry.mirror]\nadvertise = [\"10.0.0.4\"]\n").unwrap_err().to_string();
     assert!(why.contains("`advertise` has no effect in a table"), "{why}");
     let unused = Duration::from_secs(36 * 3600);
     assert_eq!(
@@ -105,10 +105,13 @@ fn registries_and_image_collection_are_configured_in_the_file() {
     );
     let ended = written("[collect]\nended = \"3d\"\n").unwrap().collect.max_ended_age;
     assert_eq!(ended, Duration::from_secs(3 * 86_400));
-    let why = written("[collect]\nabove = 101\n").unwrap_err();
+    let why = written("[collect]\nabove = 101\n").unwrap_err().to_string();
     assert!(why.contains("collect.above = 101 must be a percentage"), "{why}");
     assert!(
-        written("[collect]\nunused = \"long\"\n").unwrap_err().contains("collect.unused: must be a duration")
+        written("[collect]\nunused = \"long\"\n")
+            .unwrap_err()
+            .to_string()
+            .contains("collect.unused: must be a duration")
     );
 }
 
@@ -140,10 +143,10 @@ fn the_estimator_is_configured() {
         ("[estimate]\nhorizon = \"soon\"", "estimate.horizon: must be a duration"),
         ("[estimate]\nrisk = 1", "unknown field `risk`"),
     ] {
-        let said = written(text, &[]).unwrap_err();
+        let said = written(text, &[]).unwrap_err().to_string();
         assert!(said.contains(why), "{text}: {said}");
     }
-    assert!(written("", &["--estimate", "bold"]).unwrap_err().contains("not `bold`"));
+    assert!(written("", &["--estimate", "bold"]).unwrap_err().to_string().contains("not `bold`"));
 }
 
 fn token() -> String {
@@ -202,7 +205,7 @@ fn invalid_configurations_are_explained() {
     let path = dir.path().join("covey.toml");
     let file = path.to_str().unwrap();
     let said = |args: &[&str], wanted: &str| {
-        let why = parsed(args).unwrap_err();
+        let why = parsed(args).unwrap_err().to_string();
         assert!(why.contains(wanted), "{args:?}: {why}");
     };
     said(&[], "--data <DIR>");
