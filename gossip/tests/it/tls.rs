@@ -14,7 +14,7 @@ use rustls::{
 
 /// Exchanges data until both sides are done. Returns the error of the side that refused, and the certificate that the
 /// server received.
-fn handshake(client: ClientConfig, server: ServerConfig, name: &str) -> Result<bool, String> {
+fn handshake(client: ClientConfig, server: ServerConfig, name: &str) -> std::io::Result<bool> {
     let name = ServerName::try_from(name.to_string()).unwrap();
     let mut client = Connection::from(ClientConnection::new(Arc::new(client), name).unwrap());
     let mut server = Connection::from(ServerConnection::new(Arc::new(server)).unwrap());
@@ -29,7 +29,7 @@ fn handshake(client: ClientConfig, server: ServerConfig, name: &str) -> Result<b
             let mut rest = bytes.as_slice();
             while !rest.is_empty() {
                 to.read_tls(&mut rest).unwrap();
-                to.process_new_packets().map_err(|error| format!("{who}: {error}"))?;
+                to.process_new_packets().map_err(|error| std::io::Error::other(format!("{who}: {error}")))?;
             }
         }
     }
@@ -51,10 +51,10 @@ fn members_know_each_other() {
     let a = cell.node("n1");
     let b = cell.node("n2");
     assert_eq!(a.subject.name, "n1");
-    assert_eq!(handshake(a.client_config().unwrap(), b.server_config().unwrap(), &by_id(&b)), Ok(true));
-    assert_eq!(
-        handshake(a.client_config().unwrap(), b.server_config().unwrap(), &tls::any_server_name(&cell.id())),
-        Ok(true)
+    assert!(handshake(a.client_config().unwrap(), b.server_config().unwrap(), &by_id(&b)).unwrap());
+    assert!(
+        handshake(a.client_config().unwrap(), b.server_config().unwrap(), &tls::any_server_name(&cell.id()))
+            .unwrap()
     );
 }
 
@@ -64,7 +64,9 @@ fn another_node_is_not_taken_for_the_wanted_one() {
     let a = cell.node("n1");
     let b = cell.node("n2");
     let c = cell.node("n3");
-    let error = handshake(a.client_config().unwrap(), b.server_config().unwrap(), &by_id(&c)).unwrap_err();
+    let error = handshake(a.client_config().unwrap(), b.server_config().unwrap(), &by_id(&c))
+        .unwrap_err()
+        .to_string();
     assert!(error.starts_with("client: "), "{error}");
     assert!(
         error.contains(&b.subject.node.to_string()) && error.contains(&c.subject.node.to_string()),
@@ -78,14 +80,16 @@ fn another_cell_is_refused_by_both() {
     let theirs = Cell::new("covey");
     let a = ours.node("n1");
     let b = theirs.node("n2");
-    let error = handshake(a.client_config().unwrap(), b.server_config().unwrap(), &by_id(&b)).unwrap_err();
+    let error = handshake(a.client_config().unwrap(), b.server_config().unwrap(), &by_id(&b))
+        .unwrap_err()
+        .to_string();
     assert!(
         error.starts_with("client: ") && error.contains("Unknown") || error.contains("BadSignature"),
         "{error}"
     );
     // The client does not verify, so the server must.
     let blind = forger(&theirs, &ours);
-    let error = handshake(blind, a.server_config().unwrap(), &by_id(&a)).unwrap_err();
+    let error = handshake(blind, a.server_config().unwrap(), &by_id(&a)).unwrap_err().to_string();
     assert!(error.starts_with("server: "), "{error}");
 }
 
@@ -104,11 +108,13 @@ fn expired_and_not_yet_good_certificates_are_named() {
     let old = node_at(&cell, "n2", now - NODE_CERTIFICATE_LIFETIME - Duration::from_secs(60));
     let early = node_at(&cell, "n3", now + Duration::from_secs(2 * 3600));
     for (bad, word) in [(&old, "expired"), (&early, "not valid yet")] {
-        let error =
-            handshake(good.client_config().unwrap(), bad.server_config().unwrap(), &by_id(bad)).unwrap_err();
+        let error = handshake(good.client_config().unwrap(), bad.server_config().unwrap(), &by_id(bad))
+            .unwrap_err()
+            .to_string();
         assert!(error.starts_with("client: ") && error.contains(word), "{error}");
         let error = handshake(bad.client_config().unwrap(), good.server_config().unwrap(), &by_id(&good))
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert!(error.starts_with("server: ") && error.contains(word), "{error}");
     }
 }
@@ -124,13 +130,11 @@ fn clocks_an_hour_apart_do_not_matter() {
         [now + hour, now - hour, now - NODE_CERTIFICATE_LIFETIME / 2 - NODE_CERTIFICATE_LIFETIME / 10 - hour]
     {
         let other = node_at(&cell, "n2", made);
-        assert_eq!(
-            handshake(good.client_config().unwrap(), other.server_config().unwrap(), &by_id(&other)),
-            Ok(true)
+        assert!(
+            handshake(good.client_config().unwrap(), other.server_config().unwrap(), &by_id(&other)).unwrap()
         );
-        assert_eq!(
-            handshake(other.client_config().unwrap(), good.server_config().unwrap(), &by_id(&good)),
-            Ok(true)
+        assert!(
+            handshake(other.client_config().unwrap(), good.server_config().unwrap(), &by_id(&good)).unwrap()
         );
     }
 }
@@ -161,12 +165,12 @@ fn a_stranger_pins_the_authority() {
     let other = Cell::new("covey");
     let member = cell.node("n1");
     let any = tls::any_server_name(&cell.id());
-    assert_eq!(
-        handshake(tls::join_config(&cell.id()).unwrap(), member.server_config().unwrap(), &any),
-        Ok(false)
+    assert!(
+        !handshake(tls::join_config(&cell.id()).unwrap(), member.server_config().unwrap(), &any).unwrap()
     );
-    let error =
-        handshake(tls::join_config(&other.id()).unwrap(), member.server_config().unwrap(), &any).unwrap_err();
+    let error = handshake(tls::join_config(&other.id()).unwrap(), member.server_config().unwrap(), &any)
+        .unwrap_err()
+        .to_string();
     assert!(error.starts_with("client: ") && error.contains("belongs to another cell"), "{error}");
 }
 
@@ -177,7 +181,7 @@ fn no_common_protocol_no_connection() {
     let b = cell.node("n2");
     let mut client = a.client_config().unwrap();
     client.alpn_protocols = vec![b"h3".to_vec()];
-    let error = handshake(client, b.server_config().unwrap(), &by_id(&b)).unwrap_err();
+    let error = handshake(client, b.server_config().unwrap(), &by_id(&b)).unwrap_err().to_string();
     assert!(error.contains("protocol"), "{error}");
 }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 use compose::{Facts, Stack};
 use serde_json::{Value, json};
 
-use super::{notes, with};
+use super::{Rejected, notes, with};
 
 const BOOK: &str = include_str!("../../../../docs/compose-keys.md");
 const SPECIFICATION: &str = include_str!("specification_keys.txt");

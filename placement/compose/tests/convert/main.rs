@@ -454,7 +454,7 @@ configs: { inline: { content: 'is ${SET}' } }
     let holder = |held: &[(&str, &str)]| {
         let volumes = held.iter().map(|(job, name)| held_volume(job, name)).collect();
         let stack = with(&files, &Facts { volumes, ..Facts::default() }, |_| {})?;
-        Ok::<_, String>(
+        Ok::<_, Rejected>(
             stack.jobs.iter().map(|job| job.document["task"]["volumes_of"].clone()).collect::<Vec<_>>(),
         )
     };
@@ -590,7 +590,7 @@ fn on_node_loss_is_a_key_of_a_stored_volume() {
     let convert = |definition: &str| {
         let text = format!("{}\nvolumes: {{ v: {definition} }}", one("volumes: ['v:/v']").trim_end());
         let stack = with(&[("c.yaml", &text)], &Facts::default(), |_| {})?;
-        Ok::<_, String>(stack.jobs[0].document["task"]["volumes"][0]["on_node_loss"].clone())
+        Ok::<_, Rejected>(stack.jobs[0].document["task"]["volumes"][0]["on_node_loss"].clone())
     };
     assert_eq!(convert("{ x-covey: { on_node_loss: empty } }").unwrap(), "empty");
     assert!(convert("{ x-covey: { on_node_loss: move } }").unwrap_err().report.contains("cannot be `move`"));

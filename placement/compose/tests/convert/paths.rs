@@ -3,7 +3,7 @@
 use compose::{Facts, OtherJob, Stack};
 use serde_json::json;
 
-use super::{job, with};
+use super::{Rejected, job, with};
 
 /// Converts the services `a`, `b` … with these keys.
 fn convert(services: &[&str], facts: &Facts) -> Result<Stack, Rejected> {

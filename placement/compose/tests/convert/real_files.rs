@@ -3,7 +3,7 @@
 use compose::Facts;
 use serde_json::{Value, json};
 
-use crate::{assert_converted, job, notes, one, stack, with};
+use crate::{Rejected, assert_converted, job, notes, one, stack, with};
 
 /// Converts the mounts of a service in a file that defines the volume `v`.
 fn mounts(items: &str, definition: &str) -> Result<Value, Rejected> {
