@@ -58,9 +58,10 @@ impl Events {
 }
 
 /// The output of `covey cell doctor --json`, whether or not it finds a problem.
-pub(super) fn doctor(cell: &Cell, host: &str) -> Result<Value, String> {
+pub(super) fn doctor(cell: &Cell, host: &str) -> test_vms::Result<Value> {
     let output = cell.exec(host, "covey")?.args(["doctor", "--json"]).output().unwrap();
-    serde_json::from_slice(&output.stdout).map_err(|why| format!("{why}: {output:?}"))
+    serde_json::from_slice(&output.stdout)
+        .map_err(|why| test_vms::Error::Missing(format!("{why}: {output:?}")))
 }
 
 /// One TCP connection between two tasks. It is never reopened.

@@ -16,11 +16,11 @@ command = ["/hello", "--exit-after", "1"]
 "#;
 
 /// Returns the scheduled time of the newest run.
-fn newest_run(cell: &Cell, host: &str) -> Result<SystemTime, String> {
-    let shown = cell.json(host, &["show", "tick"]).map_err(|error| error.to_string())?;
+fn newest_run(cell: &Cell, host: &str) -> test_vms::Result<SystemTime> {
+    let shown = cell.json(host, &["show", "tick"])?;
     let time = shown["schedule"]["runs"].as_array().and_then(|runs| runs.last()?["time"].as_str());
-    let time = time.ok_or("no run yet")?;
-    humantime::parse_rfc3339_weak(&time[..19]).map_err(|error| format!("{time}: {error}"))
+    let time = time.ok_or_else(|| test_vms::Error::Missing("no run yet".into()))?;
+    humantime::parse_rfc3339_weak(&time[..19]).map_err(test_vms::Error::context(format!("parse {time}")))
 }
 
 /// Waits for a run whose time is the true one.

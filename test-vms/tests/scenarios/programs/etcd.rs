@@ -126,7 +126,7 @@ fn etcd_as_one_job_keeps_its_quorum_and_its_writes_through_an_update_and_a_reboo
     assert!(!acknowledged.is_empty());
     for member in wait_healthy(&cell) {
         let list = ["get", "--prefix", "--keys-only", "key/"];
-        let keys = cell.wait("the keys are read", || etcdctl_on_host(&cell, "h1", member, &list));
+        let keys = cell.wait("the keys are read", || Ok(etcdctl_on_host(&cell, "h1", member, &list)?));
         let keys: BTreeSet<&str> = keys.split_whitespace().collect();
         let lost: Vec<_> = acknowledged.iter().filter(|key| !keys.contains(key.as_str())).collect();
         assert!(lost.is_empty(), "{member} has lost {lost:?}");
@@ -143,23 +143,23 @@ pub(crate) fn assert_replicates(cell: &Cell, requirement: &str) {
     assert_eq!(nodes.len(), 3, "the members run on {nodes:?}");
     for member in &members {
         let key = format!("key/{member}");
-        cell.wait("a key is written", || etcdctl_on_host(cell, "h1", *member, &["put", &key, "yes"]));
+        cell.wait("a key is written", || Ok(etcdctl_on_host(cell, "h1", *member, &["put", &key, "yes"])?));
     }
     for member in &members {
         let list = ["get", "--prefix", "--keys-only", "key/"];
-        let keys = cell.wait("the keys are read", || etcdctl_on_host(cell, "h1", *member, &list));
+        let keys = cell.wait("the keys are read", || Ok(etcdctl_on_host(cell, "h1", *member, &list)?));
         assert_eq!(keys.split_whitespace().count(), 3, "{member} has {keys}");
     }
 }
 
 /// Runs `etcdctl` outside the tasks, where it takes no CPU time from a member.
-fn etcdctl_on_host(cell: &Cell, host: &str, server: IpAddr, args: &[&str]) -> Result<String, String> {
+fn etcdctl_on_host(cell: &Cell, host: &str, server: IpAddr, args: &[&str]) -> test_vms::Result<String> {
     let program = client_layer().join("usr/bin/etcdctl").display().to_string();
     let mut command = cell.exec_unlimited(host, &program)?;
     command.env_clear().arg(format!("--endpoints={server}:2379")).args(args);
     match command.output() {
         Ok(output) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        failed => Err(format!("{failed:?}")),
+        failed => Err(test_vms::Error::Missing(format!("{failed:?}"))),
     }
 }
 
@@ -219,7 +219,7 @@ fn reboot_each_node(cell: &Cell, service: IpAddr) {
         cell.shut_down(host).unwrap();
         let other = cell.others(&[host]).remove(0);
         cell.wait(&format!("etcd has a quorum without {host}"), || {
-            etcdctl_on_host(cell, &other, service, &["put", "off", host])
+            Ok(etcdctl_on_host(cell, &other, service, &["put", "off", host])?)
         });
         cell.boot(host, None).unwrap();
         cell.wait_settled("h1", &hosts);

@@ -54,7 +54,7 @@ fn domains_work_without_acme_and_a_bad_certificate_is_refused() {
     cell.submit("h1", &shop);
     wait_served(&cell, &good, https, "a.example.org");
     for (value, reason) in &bad {
-        let error = set_secret(&cell, value).unwrap_err();
+        let error = set_secret(&cell, value).unwrap_err().to_string();
         assert!(error.contains(*reason), "{error}");
     }
     // The supplied certificate also lists these names, but they keep their own certificates.
@@ -109,11 +109,14 @@ fn self_signed(names: &[&str], until_year: i32) -> String {
     format!("{}{}", params.self_signed(&key).unwrap().pem(), key.serialize_pem())
 }
 
-fn set_secret(cell: &Cell, value: &str) -> Result<(), String> {
+fn set_secret(cell: &Cell, value: &str) -> test_vms::Result<()> {
     let input = fs::File::open(cell.file("secret.pem", value)).unwrap();
     let output =
         cell.exec("h1", "covey").unwrap().args(["secret", "set", "pem"]).stdin(input).output().unwrap();
-    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(test_vms::Error::Missing(String::from_utf8_lossy(&output.stderr).into_owned()))
 }
 
 fn wait_served(cell: &Cell, trusted: &str, at: SocketAddr, name: &str) {

@@ -24,7 +24,7 @@ struct Prefix {
 }
 
 /// Checks that a history is linearizable. The error shows where the longest valid order ends.
-pub(super) fn check(history: &[Operation]) -> Result<(), String> {
+pub(super) fn check(history: &[Operation]) -> Result<(), Box<dyn std::error::Error>> {
     let start = Prefix { done: vec![false; history.len()], job: None };
     let mut open = vec![start.clone()];
     let mut seen = HashSet::new();
@@ -63,7 +63,8 @@ pub(super) fn check(history: &[Operation]) -> Result<(), String> {
         "at {deadline:?} the job is {:?}, and none of these fits:{}",
         prefix.job,
         left.collect::<String>()
-    ))
+    )
+    .into())
 }
 
 /// Returns the time of the earliest response among the remaining operations, or `None` if all responses are
