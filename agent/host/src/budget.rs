@@ -80,9 +80,8 @@ pub async fn compute<T: Send + 'static>(
             thread::sleep(spent * REST_FACTOR);
         }
     };
-    thread::Builder::new()
-        .spawn(run)
-        .map_err(|why| Refusal::failed(format!("cannot start a thread: {why}")))?;
+    let started = thread::Builder::new().spawn(run);
+    started.map_err(|why| Refusal::failed(format!("cannot start a thread: {why}")))?;
     result.await.map_err(|_| Refusal::failed("the evaluation was interrupted"))
 }
 

@@ -13,7 +13,7 @@ use host::{
 };
 use ledger::{Command, Monitoring, Receiver};
 use model::{
-    error::{ErrorCode, Refusal},
+    error::Refusal,
     ids::JobKey,
     job::monitoring::{AlertFile, NewReceiver, Rule},
 };
@@ -69,10 +69,8 @@ pub(crate) async fn check_within_budget(cx: &Context<'_>, rules: Vec<Rule>) -> R
     let is_tenant = cx.ledger().node_ceilings(&owner).is_some();
     let checked = compute(&COMPILING, Payer { owner: &owner, is_tenant }, move |budget| {
         rules.chunks(1).try_for_each(|rule| {
-            let hint = Some("simplify their regular expressions, or submit fewer rules at once");
-            let refusal = |why: Refusal| {
-                Refusal::new(ErrorCode::Invalid, format!("cannot check the rules: {why}"), hint)
-            };
+            let hint = "simplify their regular expressions, or submit fewer rules at once";
+            let refusal = |why| Refusal::invalid(format!("cannot check the rules: {why}")).with_hint(hint);
             budget.check().map_err(refusal)?;
             check_rules(rule)
         })

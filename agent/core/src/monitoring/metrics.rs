@@ -162,12 +162,9 @@ impl Matcher {
     /// Rejects a series that is too costly to match. Skipping it instead could hide errors from an alert.
     fn check_size(&self, series: &Series<'_>) -> Result<(), Refusal> {
         if !self.labels.is_empty() && series.id.len() > MAX_MATCHED_BYTES {
-            let why = format!(
-                "a series of {} has more than {} KiB of labels",
-                self.metric,
-                MAX_MATCHED_BYTES >> 10
-            );
-            return Err(Refusal::failed(why));
+            let metric = &self.metric;
+            let kib = MAX_MATCHED_BYTES >> 10;
+            return Err(Refusal::failed(format!("a series of {metric} has more than {kib} KiB of labels")));
         }
         Ok(())
     }

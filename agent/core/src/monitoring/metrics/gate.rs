@@ -70,11 +70,7 @@ impl Meter {
     }
 
     fn with(gate: &Gate, compile: Compile, from_start: bool, max_series: usize) -> Result<Meter, Refusal> {
-        let sum = |selector: &str| -> Result<Sum, Refusal> {
-            let matcher = compile(selector)?;
-            let last = from_start.then(Vec::new);
-            Ok(Sum { selector: selector.to_string(), matcher, last, max_series, increase: 0.0 })
-        };
+        let sum = |selector: &str| Sum::new(selector, compile, from_start, max_series);
         Ok(Meter {
             metric: sum(&gate.metric)?,
             of: gate.of.as_deref().map(sum).transpose()?,
@@ -151,16 +147,14 @@ pub(super) struct Sum {
 }
 
 impl Sum {
+    fn new(selector: &str, compile: Compile, from_start: bool, max_series: usize) -> Result<Sum, Refusal> {
+        let last = from_start.then(Vec::new);
+        Ok(Sum { selector: selector.into(), matcher: compile(selector)?, last, max_series, increase: 0.0 })
+    }
+
     /// Creates a sum with the memory limits of [`Meter::small`].
     pub(super) fn small(selector: &str) -> Result<Sum, Refusal> {
-        let matcher = Matcher::small(selector)?;
-        Ok(Sum {
-            selector: selector.into(),
-            matcher,
-            last: None,
-            max_series: MAX_SMALL_SERIES,
-            increase: 0.0,
-        })
+        Sum::new(selector, Matcher::small, false, MAX_SMALL_SERIES)
     }
 
     pub(super) fn read(&mut self, text: &str, checkpoint: Checkpoint<'_>) -> Result<Total, Refusal> {
@@ -194,10 +188,8 @@ impl Sum {
             return Ok(Total::Gauge(sum));
         }
         if values.len() > self.max_series {
-            return Err(Refusal::failed(format!(
-                "{} matches more than {} series",
-                self.selector, self.max_series
-            )));
+            let why = format!("{} matches more than {} series", self.selector, self.max_series);
+            return Err(Refusal::failed(why));
         }
         values.sort_by_key(|(id, _)| *id);
         values.dedup_by_key(|(id, _)| *id);

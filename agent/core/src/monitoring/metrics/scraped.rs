@@ -242,19 +242,12 @@ impl Judge {
     }
 
     fn read(&mut self, answer: Result<&str, Refusal>, at_ms: u64, checkpoint: Checkpoint<'_>) {
-        let meter = match checkpoint() {
-            Ok(()) => {
-                self.meter.get_or_insert_with(|| Meter::small(&self.gate)).as_mut().map_err(|why| why.clone())
-            }
-            Err(why) => Err(why),
-        };
-        let figure = match (answer, meter) {
-            (_, Err(why)) | (Err(why), _) => Err(why),
-            (Ok(text), Ok(meter)) => {
-                let figure = meter.read(text, at_ms, checkpoint);
-                if meter.is_idle() { Ok(None) } else { figure }
-            }
-        };
+        let figure = checkpoint().and_then(|()| {
+            let meter = self.meter.get_or_insert_with(|| Meter::small(&self.gate));
+            let meter = meter.as_mut().map_err(|why| why.clone())?;
+            let figure = meter.read(answer?, at_ms, checkpoint);
+            if meter.is_idle() { Ok(None) } else { figure }
+        });
         self.has_figure = figure.is_ok() && self.was_read;
         self.was_read |= figure.is_ok();
         let since_ms = self.above.map(|(since_ms, _)| since_ms);
