@@ -701,11 +701,8 @@ impl Ledger {
             Command::Reach { node, reach } => self.record_reach(*node, reach),
             Command::Worker(node, step) => self.step_worker(*node, step),
             Command::Token { hash, role, name, uses, ttl_ms } => {
-                let role = *role;
                 let name = name.as_deref();
-                let uses = *uses;
-                let ttl_ms = *ttl_ms;
-                self.token(at, &NewToken { hash, role, name, uses, ttl_ms })
+                self.token(at, &NewToken { hash, role: *role, name, uses: *uses, ttl_ms: *ttl_ms })
             }
             Command::Join { node, name, token_hash, addr } => {
                 self.join(at, *node, name, addr.as_deref(), token_hash)

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use model::{
     error::Refusal,
     ids::JobKey,
-    job::{Template, container::Source, quantity::format_bytes},
+    job::{Job, Template, container::Source, quantity::format_bytes},
 };
 use serde_json::Value;
 
 use super::bounds::over_bounds;
-use crate::{JobRecord, Ledger};
+use crate::Ledger;
 
 /// Returns the size of each named volume that has one, as all mirrored volumes do. A task may mount a volume
 /// more than once.
@@ -29,9 +29,8 @@ impl Ledger {
         let Some(most) = self.node_ceilings(&job.owner).and_then(|ceilings| ceilings.disk_bytes) else {
             return Ok(());
         };
-        let submitted = JobRecord { document: document.clone().into(), ..JobRecord::default() };
         // The submission itself rejects an invalid document.
-        let Ok(new) = submitted.job() else { return Ok(()) };
+        let Ok(new) = Job::from_document(document) else { return Ok(()) };
         let old = self.jobs.get(job).and_then(|record| record.job().ok());
         for task in new.templates() {
             // A disk image is allocated in full, so its volumes must fit together.
@@ -74,9 +73,8 @@ impl Ledger {
             if old.templates().all(|task| volume_sizes(task).is_empty()) {
                 continue;
             }
-            let submitted = JobRecord { document: document.clone().into(), ..JobRecord::default() };
             // The submission itself rejects an invalid document.
-            let Ok(new) = submitted.job() else { continue };
+            let Ok(new) = Job::from_document(document) else { continue };
             let special = old.overrides.keys().chain(new.overrides.keys());
             let special = special.filter(|index| **index < old.max_count().min(new.max_count()));
             let special = special.map(|index| (old.template(*index), new.template(*index)));

@@ -10,7 +10,7 @@ use model::{
 use serde_json::Value;
 
 use super::steps::too_many_mirrors;
-use crate::{JobRecord, Ledger};
+use crate::Ledger;
 
 fn has_copies(document: &Value) -> bool {
     StoredJob::new(document).has_mirrored_volume()
@@ -32,9 +32,8 @@ impl Ledger {
     /// Checks jobs of one owner that are submitted together.
     pub(crate) fn check_mirrors(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
         for &(key, document) in jobs.iter().filter(|(_, document)| has_copies(document)) {
-            let submitted = JobRecord { document: document.clone().into(), ..JobRecord::default() };
             // The submission itself rejects an invalid document.
-            let Ok(job) = submitted.job() else { continue };
+            let Ok(job) = Job::from_document(document) else { continue };
             self.check_mirror_count(key, &job)?;
             self.check_image_sizes(key, &job)?;
         }
