@@ -259,7 +259,7 @@ impl Run<'_> {
         let mut state = self.state.borrow_mut();
         let name = document.get("name").and_then(Json::as_str).unwrap_or("?").to_owned();
         let is_known = state.jobs.iter().any(|job| job.get("name").and_then(Json::as_str) == Some(&name));
-        let value = Json::Object(document);
+        let value = Json::Object(document.clone());
         if let Err(error) = reject_removed_keys(&value).and_then(|()| Job::from_submission(&value)) {
             let (place, calls) = locate(calls, &error);
             let message = format!("job `{name}`: {}", error.message);
@@ -268,9 +268,7 @@ impl Run<'_> {
         } else if is_known {
             anyhow::bail!("there are two jobs with the name {name}");
         }
-        if let Json::Object(document) = value {
-            state.jobs.push(document);
-        }
+        state.jobs.push(document);
         Ok(())
     }
 
