@@ -21,9 +21,3 @@ pub struct JobProfile {
     /// How long the job's tasks were measured, in seconds.
     pub observed_s: u32,
 }
-
-impl JobProfile {
-    pub fn new(job: JobKey) -> Self {
-        JobProfile { job, peak: [0; 2], mean: [0; 2], age_s: 0, observed_s: 0 }
-    }
-}

@@ -46,11 +46,11 @@ fn export(job: JobKey, usual: &UsualUsage, limit: &Resources, age_ms: u64) -> Jo
     let shares = |of: Amounts| [0, 1].map(|at| (of[at] / limit[at].max(1) as f64 * 1e6).min(1e6) as u32);
     let seconds = |ms: u64| u32::try_from(ms / 1000).unwrap_or(u32::MAX);
     JobProfile {
+        job,
         peak: shares(usual.peak),
         mean: shares(usual.mean),
         age_s: seconds(age_ms),
         observed_s: seconds(usual.observed_ms),
-        ..JobProfile::new(job)
     }
 }
 
