@@ -3,7 +3,7 @@
 
 use std::{env, fs, io};
 
-use mirror_core::{Baseline, Digest, Greeting, Request, Response, Stored};
+use mirror_core::{Baseline, Digest, Greeting, PairRequest, Request, Response, Stored};
 use model::{
     ids::NodeId,
     mirror::{Epoch, Pair, PairChange, Position, Progress},
@@ -14,7 +14,7 @@ use crate::{
     frames::{self, Inbox},
     handshake::{Challenges, MAGIC, Side},
     mark,
-    orders::{self, Call, End, Endpoint, Orders, Role, Status, Verification},
+    orders::{Call, End, Endpoint, Orders, Role, Status, Verification},
 };
 
 const TRACKED: Baseline = Baseline::Tracked { epoch: Epoch(7), serial: 2 };
@@ -64,7 +64,7 @@ fn the_control_socket_keeps_its_format() {
         consistent: true,
         stalled: false,
         bytes: 4096,
-        request: Some(orders::Request { revision: 9, change: PairChange::MarkInSync }),
+        request: Some(PairRequest { revision: 9, change: PairChange::MarkInSync }),
         endpoint: Some(endpoint),
         connected: true,
         awaits_primary: false,

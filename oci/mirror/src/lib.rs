@@ -23,12 +23,12 @@ mod primary;
 mod process;
 mod secondary;
 
-pub use mirror_core::{Stored, VerificationMode};
+pub use mirror_core::{PairRequest, Stored, VerificationMode};
 
 pub use self::{
     copy_dir::{CopyDir, obstacle},
     fuzzing::fuzz,
-    orders::{End, Endpoint, Orders, Request, Role, Status, Verification},
+    orders::{End, Endpoint, Orders, Role, Status, Verification},
     process::main,
 };
 

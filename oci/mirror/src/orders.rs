@@ -6,9 +6,10 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use mirror_core::PairRequest;
 use model::{
     ids::NodeId,
-    mirror::{Epoch, Pair, PairChange},
+    mirror::{Epoch, Pair},
 };
 use serde::{Deserialize, Serialize};
 
@@ -48,13 +49,6 @@ pub struct Orders {
     pub endpoint: Option<(NodeId, Endpoint)>,
 }
 
-/// A change that the primary wants in the ledger.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
-    pub revision: u64,
-    pub change: PairChange,
-}
-
 /// The state of a running process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
@@ -66,7 +60,7 @@ pub struct Status {
     /// The size of the disk image. Once a primary's has grown, the agent grows the loop device and the file system.
     pub bytes: u64,
     /// The agent proposes this for as long as it is set.
-    pub request: Option<Request>,
+    pub request: Option<PairRequest>,
     /// A secondary's own endpoint.
     pub endpoint: Option<Endpoint>,
     /// Whether the other copy is connected. If not, a primary may need a new endpoint.

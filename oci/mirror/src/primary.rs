@@ -29,7 +29,7 @@ use crate::{
     control::{Controlled, Published},
     disk::{Disk, Storage},
     exit,
-    orders::{End, Endpoint, Orders, Request, Role, Status, Verification},
+    orders::{End, Endpoint, Orders, Role, Status, Verification},
 };
 
 /// How long a flush waits for the ledger while no agent calls. The agent itself may be stuck behind that flush.
@@ -114,7 +114,7 @@ impl State {
             consistent: stored.consistent,
             stalled: false,
             bytes: self.core.bytes(),
-            request: self.core.request().map(|PairRequest { revision, change }| Request { revision, change }),
+            request: self.core.request(),
             endpoint: None,
             connected: self.core.link().is_some(),
             awaits_primary: false,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use host::sync::locked;
-use mirror::{Orders, Request, Role};
+use mirror::{Orders, PairRequest, Role};
 use model::mirror::{Pair, PairChange};
 use oci::bundle::Bundle;
 use tokio::{sync::Notify, time::sleep};
@@ -68,10 +68,10 @@ impl Mirrors {
     async fn forward_requests(&self, slot: &Slot) {
         let mut changes = slot.changes();
         loop {
-            let is_open = |request: &Request| {
+            let is_open = |request: &PairRequest| {
                 self.pair(slot).is_none_or(|pair| pair.revision <= request.revision && !pair.in_doubt)
             };
-            let Some(Request { revision, change }) = request(slot).filter(is_open) else {
+            let Some(PairRequest { revision, change }) = request(slot).filter(is_open) else {
                 changes.wait(IDLE_INTERVAL).await;
                 continue;
             };
@@ -140,7 +140,7 @@ impl Mirrors {
     }
 }
 
-fn request(slot: &Slot) -> Option<Request> {
+fn request(slot: &Slot) -> Option<PairRequest> {
     slot.status()?.request
 }
 
