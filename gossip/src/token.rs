@@ -1,13 +1,15 @@
 //! Join tokens: `covey1.CELL.SECRET`. CELL is the authority's fingerprint, so no other cell can impersonate it. The
 //! ledger stores only the hash of SECRET.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use model::{ids::CellId, util::text::hex};
 use ring::digest::{SHA256, digest};
 
-/// A join token.
-#[derive(Clone, PartialEq, Eq)]
+/// A join token. Its debug output leaves out the secret, since that output gets into logs.
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[debug("covey1.{}.…", cell.0)]
+#[display("{}", wire::join::token_text(&cell.0, secret))]
 pub struct Token {
     pub cell: CellId,
     secret: String,
@@ -65,19 +67,6 @@ impl FromStr for Token {
         };
         let token = Token { cell: CellId(hex("fingerprint", 64)?), secret: hex("secret", 32)? };
         if parts.next().is_some() { Err(BadToken::Damaged("secret", 32)) } else { Ok(token) }
-    }
-}
-
-impl fmt::Display for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&wire::join::token_text(&self.cell.0, &self.secret))
-    }
-}
-
-/// Leaves out the secret, since debug output gets into logs.
-impl fmt::Debug for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "covey1.{}.…", self.cell.0)
     }
 }
 

@@ -1,18 +1,22 @@
 //! The X25519 keys by which nodes recognise each other. Their text form is 64 hex digits.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use gotatun::x25519;
 use hex::{FromHex as _, FromHexError};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use serde::{Deserialize, Serialize};
 
-/// A node's private key.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A node's private key. Its debug output omits the key, because that output may be written to logs.
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[debug("PrivateKey(..)")]
 pub struct PrivateKey(#[serde(with = "hex")] [u8; 32]);
 
 /// A node's public key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{}", hex::encode(_0))]
 pub struct PublicKey(#[serde(with = "hex")] pub(crate) [u8; 32]);
 
 /// The beginning of a public key, which names a node in probes and relayed packets.
@@ -41,19 +45,6 @@ impl PrivateKey {
 
     pub(crate) fn secret(&self) -> x25519::StaticSecret {
         self.0.into()
-    }
-}
-
-/// Omits the key, because debug output may be written to logs.
-impl fmt::Debug for PrivateKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("PrivateKey(..)")
-    }
-}
-
-impl fmt::Display for PublicKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode(self.0))
     }
 }
 

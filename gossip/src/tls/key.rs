@@ -1,7 +1,5 @@
 //! Private keys, and signatures with them. A node's id is derived from its public key.
 
-use std::fmt;
-
 use api::{hex, unhex};
 use model::ids::NodeId;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey};
@@ -70,15 +68,10 @@ impl Key {
 }
 
 /// Channel binding: a value that identifies a TLS connection and that only its two sides know (RFC 8446, 7.5).
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// Its debug output hides the value, which is as sensitive as a secret.
+#[derive(derive_more::Debug, Clone, Copy, PartialEq, Eq)]
+#[debug("Binding")]
 pub struct Binding(pub [u8; 32]);
-
-/// Hides the value, since it is as sensitive as a secret.
-impl fmt::Debug for Binding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Binding")
-    }
-}
 
 impl Binding {
     fn message(&self) -> Vec<u8> {

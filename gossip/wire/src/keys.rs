@@ -1,6 +1,6 @@
 //! The keys that nodes send to each other.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use api::secret::unhex;
 use model::util::text::hex;
@@ -11,6 +11,9 @@ use serde_with::{DeserializeFromStr, SerializeDisplay};
 /// The public key of a node or principal: an uncompressed point on P-256. As text: 130 hex digits.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, SerializeDisplay, DeserializeFromStr, JsonSchema)]
 #[schemars(with = "String")]
+#[derive(derive_more::Debug, derive_more::Display)]
+#[debug("PublicKey({})", hex(_0))]
+#[display("{}", hex(_0))]
 pub struct PublicKey([u8; 65]);
 
 /// The text is not a [`PublicKey`].
@@ -41,31 +44,13 @@ impl FromStr for PublicKey {
     }
 }
 
-impl fmt::Display for PublicKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex(&self.0))
-    }
-}
-
-impl fmt::Debug for PublicKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PublicKey({self})")
-    }
-}
-
 /// The private key of the cell's certificate authority, as it is stored and as a new voter receives it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuthorityKey {
     pub version: u32,
     /// PKCS#8 PEM. The SHA-256 of its public key is the cell's id.
+    #[debug(skip)]
     pub key: String,
     /// The self-signed certificate, in PEM.
     pub certificate: String,
-}
-
-/// Leaves out the key, since debug output gets into logs.
-impl fmt::Debug for AuthorityKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AuthorityKey").field("certificate", &self.certificate).finish_non_exhaustive()
-    }
 }

@@ -1,6 +1,6 @@
 //! Requests between agents about mirrored volumes. The data itself flows between the mirror processes.
 
-use std::{fmt, net::SocketAddr};
+use std::net::SocketAddr;
 
 use ledger::{Mirror, MirrorStep};
 use model::{
@@ -48,19 +48,14 @@ pub enum MirrorResponse {
 }
 
 /// Where a secondary's process accepts its primary.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(derive_more::Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Endpoint {
     /// An address inside the mesh.
     #[schemars(with = "String")]
     pub address: SocketAddr,
     /// Both processes prove that they know this secret.
+    #[debug(skip)]
     pub secret: [u8; 32],
-}
-
-impl fmt::Debug for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Endpoint").field("address", &self.address).finish_non_exhaustive()
-    }
 }
 
 /// The state of a comparison of the two copies. A comparison that was interrupted is reported as a refusal.

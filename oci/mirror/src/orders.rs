@@ -1,10 +1,7 @@
 //! What the agent and a mirror process tell each other. The process outlives upgrades of the agent, so these
 //! formats are stable.
 
-use std::{
-    fmt,
-    net::{IpAddr, SocketAddr},
-};
+use std::net::{IpAddr, SocketAddr};
 
 use mirror_core::PairRequest;
 use model::{
@@ -24,17 +21,12 @@ pub enum Role {
 }
 
 /// What a primary needs to connect to a secondary. Each process has a new endpoint.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     pub address: SocketAddr,
     #[serde(with = "hex")]
+    #[debug(skip)]
     pub secret: [u8; 32],
-}
-
-impl fmt::Debug for Endpoint {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Endpoint").field("address", &self.address).finish_non_exhaustive()
-    }
 }
 
 /// The state that the agent wants. Repeating orders is harmless, and a secondary ignores them.
