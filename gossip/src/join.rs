@@ -69,7 +69,7 @@ pub async fn request_join_from(
     key: &Key,
     whom: JoinCredentials,
 ) -> Result<JoinResponse, RequestJoinError> {
-    let (mut stream, binding) = transport::join_from(invitation, to, cell).await?;
+    let (mut stream, binding) = transport::join(invitation, to, cell).await?;
     let join = JoinRequest {
         protocol: PROTOCOL.into(),
         version: VERSION.into(),

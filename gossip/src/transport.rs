@@ -67,7 +67,7 @@ pub use error::{BindError, ConnectError, JoinError, Refused};
 pub use invitation::{IgnoredInvitation, Invitation};
 pub use mesh_routes::MeshRoutes;
 pub use message::Call;
-pub use sole_member::{duplicate_at, join, join_from, request};
+pub use sole_member::{duplicate_at, join, request};
 pub use stream::{Stream, StreamKind};
 
 /// How long to wait for peers to acknowledge that their connections are closed.

@@ -16,13 +16,8 @@ use crate::tls::{self, Binding, ClientCredentials, Credentials, Servers, Subject
 const DUPLICATE_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Opens a stream for joining, for a client with a token and no certificate. Nothing is sent unless the server belongs
-/// to `cell`.
-pub async fn join(to: SocketAddr, cell: &CellId) -> Result<(Stream, Binding), JoinError> {
-    join_from(None, to, cell).await
-}
-
-/// Like [`join`], but from the port on which `invitation` arrived, if there is one.
-pub async fn join_from(
+/// to `cell`. If there is an `invitation`, the stream uses the port on which it arrived.
+pub async fn join(
     invitation: Option<&Invitation>,
     to: SocketAddr,
     cell: &CellId,
@@ -46,9 +41,7 @@ pub async fn join_from(
 
 /// Checks that the sender of an invitation is a full node of `cell`.
 pub(super) async fn verify_member(invitation: &Invitation, cell: &CellId) -> Result<(), JoinError> {
-    let pinned = Arc::new(Servers::pinned(cell.clone()));
-    let tls = tls::client_config(pinned, None)?;
-    connect_to_inviter(invitation, tls, cell).await.map(drop)
+    connect_to_inviter(invitation, tls::join_config(cell)?, cell).await.map(drop)
 }
 
 async fn connect_to_inviter(
@@ -83,12 +76,13 @@ async fn connect_to_full_node(
     cell: &CellId,
     kind: StreamKind,
 ) -> Result<Connection, JoinError> {
-    let connection = connect_standalone(to, tls.clone(), cell).await?;
+    let connection = connect_from(&endpoint_for(to)?, to, tls.clone(), cell).await?;
     if !workers::peer_is_worker(&connection) {
         return Ok(connection);
     }
     for other in workers::named_nodes(Stream::open(&connection, to, kind).await?).await {
-        match connect_standalone(other, tls.clone(), cell).await {
+        let Ok(endpoint) = endpoint_for(other) else { continue };
+        match connect_from(&endpoint, other, tls.clone(), cell).await {
             Ok(connection) if !workers::peer_is_worker(&connection) => return Ok(connection),
             Ok(_) | Err(_) => {}
         }
@@ -97,15 +91,6 @@ async fn connect_to_full_node(
 }
 
 /// Opens a connection, which ends with the last of its streams.
-async fn connect_standalone(
-    to: SocketAddr,
-    tls: rustls::ClientConfig,
-    cell: &CellId,
-) -> Result<Connection, JoinError> {
-    let endpoint = endpoint_for(to)?;
-    connect_from(&endpoint, to, tls, cell).await
-}
-
 async fn connect_from(
     endpoint: &Endpoint,
     to: SocketAddr,

@@ -133,7 +133,7 @@ async fn nobody_there_is_said() {
 
 /// A client that sends arbitrary bytes.
 async fn say(member: &Member, cell: &Cell, message: impl FnOnce(&Binding) -> Value) -> JoinResponse {
-    let (mut stream, binding) = transport::join(member.addr, &cell.id()).await.unwrap();
+    let (mut stream, binding) = transport::join(None, member.addr, &cell.id()).await.unwrap();
     stream.write(&message(&binding)).await.unwrap();
     stream.read().await.unwrap().unwrap()
 }
@@ -216,7 +216,7 @@ async fn nonsense_is_answered_or_dropped_and_harms_nobody() {
     let cell = Cell::new("covey");
     let mut member = Member::new(&cell);
     let begin = async |bytes: &[u8]| -> Stream {
-        let (mut stream, _) = transport::join(member.addr, &cell.id()).await.unwrap();
+        let (mut stream, _) = transport::join(None, member.addr, &cell.id()).await.unwrap();
         stream.outgoing.write_all(bytes).await.unwrap();
         stream
     };

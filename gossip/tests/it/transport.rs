@@ -197,7 +197,7 @@ async fn a_stranger_may_join_and_nothing_else() {
     let cell = Cell::new("covey");
     let mut a = Node::new(&cell.node("n1"));
     let addr = a.peer().addr;
-    let (mut stranger, binding) = transport::join(addr, &cell.id()).await.unwrap();
+    let (mut stranger, binding) = transport::join(None, addr, &cell.id()).await.unwrap();
     stranger.write(&"let me in").await.unwrap();
     let Event::Joining { mut stream, binding: theirs, .. } = a.next().await else { panic!("no join") };
     assert!(binding == theirs);
@@ -206,7 +206,7 @@ async fn a_stranger_may_join_and_nothing_else() {
     stream.finish().await;
     assert_eq!(stranger.read::<String>().await.unwrap().as_deref(), Some("welcome"));
     // The cell does not match the token.
-    let error = transport::join(addr, &Cell::new("covey").id()).await.unwrap_err().to_string();
+    let error = transport::join(None, addr, &Cell::new("covey").id()).await.unwrap_err().to_string();
     assert!(error.contains("belongs to another cell"), "{error}");
     assert!(matches!(a.next().await, Event::Refused { why: Refused::Handshake(_), .. }));
     // Other stream kinds and protocols.
