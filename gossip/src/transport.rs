@@ -298,7 +298,7 @@ impl Transport {
     /// Returns the number of packets received on the connection to a member, or `None` if no connection is
     /// open.
     pub fn received_packets(&self, from: Peer) -> Option<u64> {
-        Some(self.shared.links.get(&from)?.stats().udp_rx.datagrams)
+        Some(links::received(&self.shared.links.get(&from)?))
     }
 
     /// Opens a stream to a member.

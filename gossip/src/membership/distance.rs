@@ -152,7 +152,7 @@ impl Membership {
         self.schedule(now + timeout, Due::Probe(ProbeTimeout { has_asked_witnesses: true, ..probe }));
     }
 
-    fn send_probe(&mut self, to: Peer, message: Message<Peer>) {
+    pub(super) fn send_probe(&mut self, to: Peer, message: Message<Peer>) {
         let header = Header { src: self.me(), src_incarnation: 0, dst: to, message };
         self.out.push(Output::Datagram { to, bytes: Packet { header, updates: Vec::new() }.encode() });
     }

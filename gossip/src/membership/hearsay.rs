@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use foca::{Header, Message, State};
+use foca::{Message, State};
 use model::ids::NodeId;
 
-use super::{Health, MemberState, Membership, Output, packet::Packet, timing};
+use super::{Health, MemberState, Membership, packet::Packet, timing};
 use crate::peer::Peer;
 
 impl Membership {
@@ -41,10 +41,9 @@ impl Membership {
                 && peer.known_id().is_some()
                 && !known.any(|old| old.id == peer.id && old.order() >= peer.order())
         };
-        for peer in peers.take(timing::MAX_CHECKS).filter(is_news) {
-            let header = Header { src: me, src_incarnation: 0, dst: peer, message: Message::Ping(0) };
-            self.out
-                .push(Output::Datagram { to: peer, bytes: Packet { header, updates: Vec::new() }.encode() });
+        let news: Vec<Peer> = peers.take(timing::MAX_CHECKS).filter(is_news).collect();
+        for peer in news {
+            self.send_probe(peer, Message::Ping(0));
         }
     }
 }

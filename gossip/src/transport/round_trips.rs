@@ -135,7 +135,7 @@ impl Transport {
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         if let Some(connection) = self.shared.links.last(node).filter(|it| it.close_reason().is_none()) {
             let hint = connection.rtt();
-            let echo = self.shared.round_trips.0.lock().note_hint(node, hint, self.shared.begun.elapsed());
+            let echo = self.shared.round_trips.0.lock().note_hint(node, hint, self.uptime());
             send_echo(&connection, REQUEST, echo);
         }
         self.shared.round_trips.0.lock().estimates.get(&node).map(|estimate| estimate.value)
@@ -144,7 +144,7 @@ impl Transport {
     /// Takes the first sample from a new connection to a member.
     pub(super) fn measure_handshake(&self, node: NodeId, connection: &Connection) {
         let sample = connection.stats().path.min_rtt;
-        let echo = self.shared.round_trips.0.lock().note_handshake(node, sample, self.shared.begun.elapsed());
+        let echo = self.shared.round_trips.0.lock().note_handshake(node, sample, self.uptime());
         send_echo(connection, REQUEST, echo);
     }
 
@@ -154,7 +154,7 @@ impl Transport {
         match prefix {
             REQUEST => send_echo(connection, RESPONSE, Some(number)),
             RESPONSE => {
-                let now = self.shared.begun.elapsed();
+                let now = self.uptime();
                 let mut table = self.shared.round_trips.0.lock();
                 let next = table.estimates.get_mut(&node).and_then(|it| it.note_response(number, now));
                 drop(table);

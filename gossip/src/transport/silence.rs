@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::Transport;
+use super::{Transport, links::received};
 use crate::peer::Peer;
 
 /// Interval between probes: twice QUIC's maximum acknowledgement delay.
@@ -30,13 +30,13 @@ impl Transport {
         let how_long = how_long.max(self.round_trip(peer.id).unwrap_or_default() * 2);
         let probes = self.shared.runtime.spawn(async move {
             let end = Instant::now() + how_long;
-            let received = connection.stats().udp_rx.datagrams;
+            let before = received(&connection);
             while Instant::now() < end {
                 let sent = Instant::now();
                 // If the connection is broken, nothing arrives and the member counts as silent.
                 let _ = connection.send_datagram(Bytes::new());
                 sleep(PROBE_INTERVAL.min(end.saturating_duration_since(sent))).await;
-                if connection.stats().udp_rx.datagrams != received || sent.elapsed() > 2 * PROBE_INTERVAL {
+                if received(&connection) != before || sent.elapsed() > 2 * PROBE_INTERVAL {
                     return false;
                 }
             }
