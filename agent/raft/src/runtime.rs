@@ -6,6 +6,7 @@
 
 use std::{pin::Pin, time::Duration};
 
+use host::sync::send_if_changed;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use tokio::sync::watch;
 
@@ -30,7 +31,7 @@ impl Ticks {
     }
 
     pub(crate) fn enable(&self, on: bool) {
-        self.0.send_if_modified(|known| std::mem::replace(known, on) != on);
+        send_if_changed(&self.0, on);
     }
 
     fn current() -> Option<Ticks> {

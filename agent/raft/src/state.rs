@@ -12,6 +12,7 @@ use std::{
     },
 };
 
+use host::sync::send_if_changed;
 use ledger::{Answer, CellGeneration, Ledger};
 use model::ids::{Activation, NodeId};
 use openraft::{
@@ -164,8 +165,7 @@ impl LedgerView {
     fn publish_index(&self) {
         let ledger = self.ledger();
         self.cell_size.store(ledger.roster.len(), Relaxed);
-        let applied = ledger.applied;
-        self.applied.send_if_modified(|known| std::mem::replace(known, applied) != applied);
+        send_if_changed(&self.applied, ledger.applied);
     }
 
     /// Returns the updates for a copy that has all entries up to `after`.

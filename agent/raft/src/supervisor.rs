@@ -5,6 +5,7 @@ mod halt;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use host::sync::send_if_changed;
 use ledger::{Answer, CellGeneration};
 use model::ids::NodeId;
 use openraft::{
@@ -233,7 +234,7 @@ impl RaftSupervisor {
         self.role_task.abort();
         // The task was aborted or had already ended. Only its termination matters.
         let _ = (&mut self.role_task).await;
-        self.setup.role.send_if_modified(|known| std::mem::replace(known, Role::Broken) != Role::Broken);
+        send_if_changed(&self.setup.role, Role::Broken);
     }
 
     async fn reopen(&mut self) -> Result<(), ProposeError> {
@@ -279,7 +280,7 @@ fn publish_role(leadership: Arc<Leadership>, setup: &Setup, start: u64) -> JoinH
             ServerState::Leader => Role::Leader { term: metrics.current_term, start },
             _ => Role::Follower { leader: metrics.current_leader },
         };
-        shown.send_if_modified(|known| std::mem::replace(known, new) != new);
+        send_if_changed(&shown, new);
     };
     // Publish immediately, so that the role is known as soon as the ledger is open.
     publish(&metrics.borrow_and_update(), false);
