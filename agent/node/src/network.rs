@@ -3,5 +3,6 @@
 pub(crate) mod accept_queue;
 pub mod mesh;
 pub(crate) mod proxy_load;
+pub(crate) mod socket_table;
 pub mod status;
 pub mod task_dns;

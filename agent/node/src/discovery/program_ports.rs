@@ -6,7 +6,7 @@ use std::{
     collections::BTreeSet,
     fs::{self, File},
     io::{self, BufRead, BufReader},
-    net::{Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -16,15 +16,13 @@ use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::Instant};
 
 use super::stored;
+use crate::network::socket_table::{self, LISTENING, Socket, UDP_UNCONNECTED};
 
 const FILE: &str = "program-ports.json";
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_LISTENERS: usize = 4_096;
 /// By default, the kernel assigns random ports from here upwards. Programs rarely use such a port twice.
 const MIN_RANDOM_PORT: u16 = 32_768;
-/// Values of the column `st` in the kernel's socket tables.
-const TCP_LISTENING: &str = "0A";
-const UDP_UNCONNECTED: &str = "07";
 
 /// A socket that IPv4 clients can reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -154,14 +152,12 @@ fn read_listeners() -> io::Result<Vec<Listener>> {
 }
 
 fn parse_table(table: impl BufRead, udp: bool) -> io::Result<Vec<Listener>> {
-    let listening = if udp { UDP_UNCONNECTED } else { TCP_LISTENING };
+    let listening = if udp { UDP_UNCONNECTED } else { LISTENING };
     let mut listeners = Vec::new();
-    for line in table.lines().skip(1) {
-        let line = line?;
-        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let [_, local, _, state, ..] = fields[..] else { continue };
-        if state == listening {
-            listeners.extend(parse_listener(local, udp));
+    for line in table.lines() {
+        let Some(socket) = socket_table::parse(&line?) else { continue };
+        if socket.state == listening {
+            listeners.extend(ipv4_listener(&socket, udp));
         } else if !udp {
             // The kernel lists TCP listeners first, and a busy node has very many connections.
             break;
@@ -170,24 +166,14 @@ fn parse_table(table: impl BufRead, udp: bool) -> io::Result<Vec<Listener>> {
     Ok(listeners)
 }
 
-/// Parses `ADDRESS:PORT` in hex. The address consists of 32-bit words in the machine's byte order.
-fn parse_listener(local: &str, udp: bool) -> Option<Listener> {
-    let (words, port) = local.split_once(':')?;
-    let port = u16::from_str_radix(port, 16).ok()?;
-    let mut bytes: Vec<u8> = Vec::new();
-    for start in (0..words.len()).step_by(8) {
-        let word = u32::from_str_radix(words.get(start..start + 8)?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-    let address = if bytes.iter().all(|byte| *byte == 0) {
-        None
-    } else if let Ok(octets) = <[u8; 4]>::try_from(bytes.as_slice()) {
-        Some(Ipv4Addr::from(octets))
-    } else {
-        let octets = <[u8; 16]>::try_from(bytes.as_slice()).ok()?;
-        Some(Ipv6Addr::from(octets).to_ipv4_mapped()?)
+/// Returns `None` for a socket that only IPv6 clients can reach.
+fn ipv4_listener(socket: &Socket, udp: bool) -> Option<Listener> {
+    let address = match socket.address {
+        address if address.is_unspecified() => None,
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(address) => Some(address.to_ipv4_mapped()?),
     };
-    Some(Listener { port, udp, address })
+    Some(Listener { port: socket.port, udp, address })
 }
 
 #[cfg(test)]
@@ -237,11 +223,11 @@ mod tests {
     #[test]
     fn only_sockets_that_ipv4_clients_can_reach_count_as_listeners() {
         let table = "sl local_address rem_address st
-            0: 0100007F:1538 0:0 0A
-            1: 0000000000000000FFFF00000100007F:1538 0:0 0A
-            2: 00000000000000000000000001000000:1538 0:0 0A
-            3: 00000000000000000000000000000000:1538 0:0 0A
-            4: 0100007F:1539 0100007F:1538 01";
+            0: 0100007F:1538 0:0 0A 0:0
+            1: 0000000000000000FFFF00000100007F:1538 0:0 0A 0:0
+            2: 00000000000000000000000001000000:1538 0:0 0A 0:0
+            3: 00000000000000000000000000000000:1538 0:0 0A 0:0
+            4: 0100007F:1539 0100007F:1538 01 0:0";
         let listeners = parse_table(table.as_bytes(), false).unwrap();
         assert_eq!(listeners, [DATABASE, DATABASE, Listener { address: None, ..DATABASE }]);
     }

@@ -1,28 +1,17 @@
 //! Finds out where a program listens if the port that its job names stays closed.
 
-use std::{
-    collections::BTreeSet,
-    fs::{self, File},
-    io::{BufRead as _, BufReader},
-    time::Duration,
-};
+use std::{collections::BTreeSet, fs, net::IpAddr, time::Duration};
 
 use model::task::symptom::{MAX_FOUND_PORTS, Symptom, SymptomKind};
 use tokio::time::{Instant, sleep};
+
+use crate::network::socket_table::{self, LISTENING, Socket};
 
 /// A task that becomes ready within this time needs no explanation.
 pub(crate) const EXPLANATION_DELAY: Duration = Duration::from_secs(1);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum number of sockets that are read from each table.
 const MAX_SOCKETS: usize = 256;
-/// The state of a listening socket in `/proc/PID/net/tcp`.
-const LISTENING: &str = "0A";
-const IPV6_LOOPBACK: &str = "00000000000000000000000001000000";
-
-struct Listener {
-    port: u16,
-    is_loopback: bool,
-}
 
 /// Calls `tell` repeatedly while the program listens [`elsewhere`], so that the node can decide when the program
 /// is overdue, and once when that ends. It never returns.
@@ -51,25 +40,22 @@ pub(crate) fn elsewhere(pid: i32, expected: &[u16]) -> Option<Box<Symptom>> {
     }
     let mut listeners = Vec::new();
     for table in ["tcp", "tcp6"] {
-        let Ok(file) = File::open(format!("/proc/{pid}/net/{table}")) else { continue };
-        // The first line has the names of the columns, and listening sockets come first.
-        let lines = BufReader::new(file).lines().skip(1).map_while(Result::ok);
-        listeners.extend(lines.map_while(|line| parse(&line)).take(MAX_SOCKETS));
+        let sockets = socket_table::read(&format!("/proc/{pid}/net/{table}"));
+        listeners.extend(sockets.take_while(|socket| socket.state == LISTENING).take(MAX_SOCKETS));
     }
     describe(&listeners, expected)
 }
 
-fn parse(line: &str) -> Option<Listener> {
-    let mut words = line.split_whitespace().skip(1);
-    let (address, port) = words.next()?.split_once(':')?;
-    let port = u16::from_str_radix(port, 16).ok()?;
-    // The bytes of an IPv4 address are reversed, so 127 comes last.
-    let is_loopback = address.ends_with("00007F") || address == IPV6_LOOPBACK;
-    (words.nth(1)? == LISTENING).then_some(Listener { port, is_loopback })
+fn is_localhost(socket: &Socket) -> bool {
+    match socket.address.to_canonical() {
+        IpAddr::V4(address) => matches!(address.octets(), [127, 0, 0, _]),
+        IpAddr::V6(address) => address.is_loopback(),
+    }
 }
 
-fn describe(listeners: &[Listener], expected: &[u16]) -> Option<Box<Symptom>> {
-    let reachable: BTreeSet<u16> = listeners.iter().filter(|it| !it.is_loopback).map(|it| it.port).collect();
+fn describe(listeners: &[Socket], expected: &[u16]) -> Option<Box<Symptom>> {
+    let reachable: BTreeSet<u16> =
+        listeners.iter().filter(|it| !is_localhost(it)).map(|it| it.port).collect();
     if expected.iter().any(|port| reachable.contains(port)) {
         return None;
     }
@@ -99,10 +85,12 @@ mod tests {
 
     #[test]
     fn only_a_program_that_listens_elsewhere_is_described() {
-        let described = |line: &str| describe(parse(line).as_slice(), &[80]);
-        assert_eq!(described("0: 00000000:0BB8 00000000:0000 0A"), Some(other_port(&[3000], 80)));
-        assert_eq!(described("0: 0100007F:0050 00000000:0000 0A"), Some(only_localhost(80)));
-        assert_eq!(described("0: 00000000:0050 00000000:0000 0A"), None);
-        assert_eq!(described("0: 0200000A:9C40 0300000A:1538 01"), None);
+        let described = |line: &str| {
+            describe(socket_table::parse(line).filter(|it| it.state == LISTENING).as_slice(), &[80])
+        };
+        assert_eq!(described("0: 00000000:0BB8 00000000:0000 0A 0:0"), Some(other_port(&[3000], 80)));
+        assert_eq!(described("0: 0100007F:0050 00000000:0000 0A 0:0"), Some(only_localhost(80)));
+        assert_eq!(described("0: 00000000:0050 00000000:0000 0A 0:0"), None);
+        assert_eq!(described("0: 0200000A:9C40 0300000A:1538 01 0:0"), None);
     }
 }

@@ -24,7 +24,10 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use crate::health::{dial::dial, http_get::Get};
+use crate::{
+    health::{dial::dial, http_get::Get},
+    network::socket_table,
+};
 
 /// The target of a check.
 #[derive(Debug, Clone)]
@@ -271,10 +274,8 @@ pub(crate) async fn until_open(
 
 /// Whether a UDP socket has this local port in the network of a process (proc_net(5)).
 fn has_udp_socket(pid: i32, port: u16) -> bool {
-    let end = format!(":{port:04X}");
-    let is_bound = |line: &str| line.split_whitespace().nth(1).is_some_and(|local| local.ends_with(&end));
-    let table = |name| std::fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default();
-    ["udp", "udp6"].into_iter().any(|name| table(name).lines().any(is_bound))
+    let sockets = |table: &str| socket_table::read(&format!("/proc/{pid}/net/{table}"));
+    sockets("udp").chain(sockets("udp6")).any(|socket| socket.port == port)
 }
 
 /// Checks a port once.

@@ -1,20 +1,16 @@
 //! The accept queue: connections that the kernel has established but the program has not accepted yet. They
 //! are lost when the program stops listening.
 
-use std::{
-    fs::File,
-    io::{BufRead as _, BufReader},
-    time::Duration,
-};
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+
+use super::socket_table::{self, LISTENING};
 
 /// How long to wait for the queue to drain. A program with a low CPU limit accepts slowly, but it must not
 /// delay a stop indefinitely.
 const TIMEOUT: Duration = Duration::from_millis(800);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The state of a listening socket in `/proc/PID/net/tcp`.
-const LISTENING: &str = "0A";
 
 /// The queues of a task's ports.
 #[derive(Debug)]
@@ -36,30 +32,18 @@ impl AcceptQueue {
 
     /// Returns the number of queued connections, or 0 if the process has exited.
     fn length(&self) -> u64 {
-        let files = ["tcp", "tcp6"].iter().filter_map(|name| {
-            let file = File::open(format!("/proc/{}/net/{name}", self.pid?)).ok()?;
-            // The first line has the names of the columns, and listening sockets come first.
-            let lines = BufReader::new(file).lines().skip(1).map_while(Result::ok);
-            Some(
-                lines
-                    .map_while(|line| parse_listener(&line))
-                    .filter(|(port, _)| self.ports.is_empty() || self.ports.contains(port)),
-            )
-        });
-        files.flatten().map(|(_, waiting)| waiting).sum()
+        let Some(pid) = self.pid else { return 0 };
+        let mut length = 0;
+        for table in ["tcp", "tcp6"] {
+            let sockets = socket_table::read(&format!("/proc/{pid}/net/{table}"));
+            for socket in sockets.take_while(|socket| socket.state == LISTENING) {
+                if self.ports.is_empty() || self.ports.contains(&socket.port) {
+                    length += socket.queued;
+                }
+            }
+        }
+        length
     }
-}
-
-/// Parses a socket's port and accept queue length from a line of `/proc/PID/net/tcp`. Returns `None` if the
-/// socket is not listening.
-fn parse_listener(line: &str) -> Option<(u16, u64)> {
-    let mut words = line.split_whitespace().skip(1);
-    let (_, port) = words.next()?.rsplit_once(':')?;
-    let state = words.nth(1)?;
-    let queues = words.next()?;
-    let (_, waiting) = queues.split_once(':')?;
-    let numbers = (u16::from_str_radix(port, 16).ok()?, u64::from_str_radix(waiting, 16).ok()?);
-    (state == LISTENING).then_some(numbers)
 }
 
 #[cfg(test)]

@@ -6,8 +6,7 @@
 mod sockets;
 
 use std::{
-    fs::{self, File},
-    io::{self, BufRead as _, BufReader},
+    fs, io,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -27,7 +26,10 @@ use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
 use super::Containers;
-use crate::network::proxy_load::History;
+use crate::network::{
+    proxy_load::History,
+    socket_table::{self, CLOSE_WAIT, ESTABLISHED},
+};
 
 const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
 const MEMORY_CHECKS_PER_REVIEW: u32 = 8;
@@ -171,15 +173,8 @@ impl Containers {
 
 /// Counts the connections to the proxy that have completed their handshake, and that the proxy has not closed.
 fn open_connections() -> usize {
-    const ESTABLISHED: &str = "01";
-    const CLOSE_WAIT: &str = "08";
-    let open_port = |line: String| -> Option<u16> {
-        let mut words = line.split_whitespace().skip(1);
-        let (_, port) = words.next()?.rsplit_once(':')?;
-        let is_open = matches!(words.nth(1)?, ESTABLISHED | CLOSE_WAIT);
-        u16::from_str_radix(port, 16).ok().filter(|_| is_open)
-    };
-    let files = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().filter_map(|path| File::open(path).ok());
-    let lines = files.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
-    lines.filter_map(open_port).filter(|port| PORTS.contains(port)).count()
+    let sockets = socket_table::read("/proc/net/tcp").chain(socket_table::read("/proc/net/tcp6"));
+    sockets
+        .filter(|socket| matches!(socket.state, ESTABLISHED | CLOSE_WAIT) && PORTS.contains(&socket.port))
+        .count()
 }
