@@ -10,10 +10,7 @@ use model::{
     task::symptom::{Symptom, SymptomKind},
 };
 use oci_image::{content::Lease, digest::Digest};
-use tokio::{
-    sync::{oneshot, watch},
-    time::sleep,
-};
+use tokio::{sync::watch, time::sleep};
 
 use super::{
     prepare::{Failure, lasting, transient},
@@ -54,22 +51,15 @@ impl Attempts {
 impl Watched {
     /// Ensures that the task's image and those of its volumes are complete and unpacked. Keep the returned value until the run
     /// is registered: it protects them from garbage collection.
-    pub(super) async fn have_images(
-        &self,
-        start: &StartRun,
-        called_off: &mut oneshot::Receiver<()>,
-    ) -> Result<Vec<Hold>, Failure> {
+    pub(super) async fn have_images(&self, start: &StartRun) -> Result<Vec<Hold>, Failure> {
         let tenant = start.spec.ceilings.map(|_| start.spec.job.owner.as_str());
         let images = self.containers.storage.images.charged_to(tenant);
         let pinned = start.spec.pinned();
         let manifest = own_manifest(&start.spec.image, pinned).map_err(lasting)?;
-        let mut all = vec![self.have_image(&images, &start.spec.image, pinned, manifest, called_off).await?];
+        let mut all = vec![self.have_image(&images, &start.spec.image, pinned, manifest).await?];
         // The files of a volume are the same on each architecture.
         for (name, digest) in Vec::from_iter(start.spec.container.images()) {
-            all.push(
-                self.have_image(&images, name, Pinned(digest), digest.parse().map_err(lasting)?, called_off)
-                    .await?,
-            );
+            all.push(self.have_image(&images, name, Pinned(digest), digest.parse().map_err(lasting)?).await?);
         }
         Ok(all)
     }
@@ -80,7 +70,6 @@ impl Watched {
         name: &str,
         pinned: Pinned<'_>,
         digest: Digest,
-        called_off: &mut oneshot::Receiver<()>,
     ) -> Result<Hold, Failure> {
         let mut lease = images.store().lease();
         lease.pin(&digest);
@@ -91,28 +80,21 @@ impl Watched {
         let charged = images.free_if_shared(name, digest).await;
         let mut phase = charged.fetch(name, digest);
         let begun = Instant::now();
-        let fetched = tokio::select! {
-            fetched = self.fetched(images, name, &mut phase) => fetched?,
-            // A dropped sender cancels the start just as a message does.
-            _ = &mut *called_off => return Err(transient("its start was cancelled")),
-        };
+        let fetched = self.fetched(images, name, &mut phase).await?;
         if fetched.bytes > 0 {
             let text = format!("fetched {name}: {fetched}");
             self.report_phase_done("fetched", text, begun);
         }
         self.tell(RunEvent::Phase(format!("unpacking {name}")));
         let begun = Instant::now();
-        tokio::select! {
-            unpacked = charged.unpack(digest) => unpacked.map_err(|why| lasting(images.public_text(&why.message)))?,
-            _ = called_off => return Err(transient("its start was cancelled")),
-        }
+        charged.unpack(digest).await.map_err(|why| lasting(images.public_text(&why.message)))?;
         self.report_phase_done("unpacked", format!("unpacked {name}"), begun);
         images.name_pulled_image(name, pinned, &fetched).await;
         Ok(Hold { _image: lease, _fetch: Some(phase) })
     }
 
     fn report_phase_done(&self, kind: &'static str, text: String, begun: Instant) {
-        let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let ms = host::clock::millis(begun.elapsed());
         self.tell(RunEvent::PhaseDone { kind, text: format!("{text} in {ms} ms"), duration_ms: ms });
     }
 

@@ -28,10 +28,7 @@ use model::{
 };
 use oci::bundle::{Bind, BindKind, Bundle, BundleConfig};
 use sys::os::Context as _;
-use tokio::{
-    sync::{oneshot, watch},
-    time::sleep,
-};
+use tokio::{sync::watch, time::sleep};
 
 use self::{
     directory::{Root, State},
@@ -245,34 +242,22 @@ impl Containers {
 
 impl Watched {
     /// Waits until the node has everything that the run's files need, and shows users what is missing.
-    pub(super) async fn have_files(
-        &self,
-        start: &StartRun,
-        called_off: &mut oneshot::Receiver<()>,
-    ) -> Result<Rendered, Failure> {
+    pub(super) async fn have_files(&self, start: &StartRun) -> Result<Rendered, Failure> {
         let shared = &self.containers.files;
         let files = &start.spec.container.files;
-        let wait = async {
-            let mut changed = shared.changed.subscribe();
-            let mut pause = RETRY_INTERVALS[0];
-            loop {
-                let inputs = shared.inputs(start.run, &start.spec.job.owner, files, Age::Newest).await;
-                match inputs.and_then(|inputs| render(&start.spec.job, files, &inputs, &start.env)) {
-                    Ok(rendered) => return rendered,
-                    Err(why) => self.tell(RunEvent::Phase(why.message)),
-                }
-                tokio::select! {
-                    // This cannot fail, because `TaskFiles` keeps the sender alive.
-                    _ = changed.changed() => {}
-                    () = sleep(pause) => pause = (pause * 2).min(RETRY_INTERVALS[1]),
-                }
+        let mut changed = shared.changed.subscribe();
+        let mut pause = RETRY_INTERVALS[0];
+        loop {
+            let inputs = shared.inputs(start.run, &start.spec.job.owner, files, Age::Newest).await;
+            match inputs.and_then(|inputs| render(&start.spec.job, files, &inputs, &start.env)) {
+                Ok(rendered) => return Ok(rendered),
+                Err(why) => self.tell(RunEvent::Phase(why.message)),
             }
-        };
-        tokio::select! {
-            biased;
-            rendered = wait => Ok(rendered),
-            // A dropped sender cancels the start just as a message does.
-            _ = called_off => Err(transient("its start was cancelled")),
+            tokio::select! {
+                // This cannot fail, because `TaskFiles` keeps the sender alive.
+                _ = changed.changed() => {}
+                () = sleep(pause) => pause = (pause * 2).min(RETRY_INTERVALS[1]),
+            }
         }
     }
 }

@@ -13,7 +13,7 @@ use agent_core::{
 use host::{lanes::PerKey, own_thread::in_own_thread};
 use model::{job::container::Container, mirror::MirrorId, volume::VolumeKey};
 use tokio::{
-    sync::{Mutex, OwnedMutexGuard, oneshot},
+    sync::{Mutex, OwnedMutexGuard},
     time::sleep,
 };
 
@@ -31,23 +31,12 @@ static TURNS: LazyLock<PerKey<Mutex<()>>> = LazyLock::new(PerKey::default);
 
 impl Watched {
     /// Returns once the run's volumes are available in the form that its job asks for.
-    pub(super) async fn have_volumes(
-        &self,
-        start: &StartRun,
-        called_off: &mut oneshot::Receiver<()>,
-    ) -> Result<(), Failure> {
+    pub(super) async fn have_volumes(&self, start: &StartRun) -> Result<(), Failure> {
         let container = &start.spec.container;
         if container.kept_volumes().next().is_none() {
             return Ok(());
         }
-        let key = container.volume_key(&start.spec.job, start.run.key.index);
-        tokio::select! {
-            provided = self.provide_volumes(&key, container) => provided,
-            _ = called_off => Err(transient("its start was cancelled")),
-        }
-    }
-
-    async fn provide_volumes(&self, key: &VolumeKey, container: &Container) -> Result<(), Failure> {
+        let key = &container.volume_key(&start.spec.job, start.run.key.index);
         let containers = &self.containers;
         let cell = &containers.cell;
         let mut applied = cell.ledger.applied_index();

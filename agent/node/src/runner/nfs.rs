@@ -12,14 +12,10 @@ use sys::os::Context as _;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpStream, lookup_host},
-    sync::oneshot,
     time::{sleep, timeout},
 };
 
-use super::{
-    prepare::{Failure, transient},
-    watch::Watched,
-};
+use super::{prepare::Failure, watch::Watched};
 
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -33,18 +29,11 @@ const REPLY_START: [u8; 8] = [0, 0, 0, 1, 0, 0, 0, 1];
 
 impl Watched {
     /// Waits until the server of each share responds, and returns the mounts for the shim.
-    pub(super) async fn have_shares(
-        &self,
-        start: &StartRun,
-        called_off: &mut oneshot::Receiver<()>,
-    ) -> Result<Vec<Bind>, Failure> {
+    pub(super) async fn have_shares(&self, start: &StartRun) -> Result<Vec<Bind>, Failure> {
         let mut binds = Vec::new();
         for volume in &start.spec.container.volumes {
             let Source::Nfs(share) = &volume.source else { continue };
-            let server = tokio::select! {
-                server = self.await_server(share) => server,
-                _ = &mut *called_off => return Err(transient("its start was cancelled")),
-            };
+            let server = self.await_server(share).await;
             self.tell(RunEvent::Phase(format!("mounting the NFS share {share}")));
             let mount = NfsMount { server, options: share.options.clone(), read_only: volume.read_only };
             binds.push(Bind {

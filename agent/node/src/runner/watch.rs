@@ -24,7 +24,7 @@ use tokio::{
     net::unix::pipe,
     sync::oneshot,
     task::spawn_blocking,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep_until},
 };
 
 use super::{
@@ -75,19 +75,19 @@ impl Watched {
     async fn run_to_end(
         &self,
         start: StartRun,
-        mut called_off: oneshot::Receiver<()>,
+        called_off: oneshot::Receiver<()>,
         released: Option<oneshot::Receiver<()>>,
     ) -> Result<(), Failure> {
         // The steps are boxed, so that they take no memory while the task runs.
         let deadline =
             start.spec.gang.map(|_| Instant::now() + Duration::from_secs(60 * GANG_PREPARE_MINUTES));
+        let mut steps = Steps { deadline, called_off };
         // After a failure the images are released before the run is removed. Its record still protects them.
-        let _held = before(deadline, "image", Box::pin(self.have_images(&start, &mut called_off))).await?;
-        let shares =
-            before(deadline, "NFS volumes", Box::pin(self.have_shares(&start, &mut called_off))).await?;
+        let _held = steps.run("image", Box::pin(self.have_images(&start))).await?;
+        let shares = steps.run("NFS volumes", Box::pin(self.have_shares(&start))).await?;
         let servers = nfs::servers(&shares);
-        before(deadline, "volumes", Box::pin(self.have_volumes(&start, &mut called_off))).await?;
-        let files = before(deadline, "files", Box::pin(self.have_files(&start, &mut called_off))).await?;
+        steps.run("volumes", Box::pin(self.have_volumes(&start))).await?;
+        let files = steps.run("files", Box::pin(self.have_files(&start))).await?;
         if start.spec.container.network.is_host()
             && let Some(port) = prepare::busy_port(start.ports.values().copied())
         {
@@ -100,10 +100,10 @@ impl Watched {
                 () = tokio::time::sleep(Duration::from_secs(60 * GANG_BARRIER_MINUTES)) => {
                     return Err(transient(format!("its gang did not start within {GANG_BARRIER_MINUTES} minutes")));
                 }
-                _ = &mut called_off => return Err(transient("its start was cancelled")),
+                _ = &mut steps.called_off => return Err(transient("its start was cancelled")),
             }
         }
-        drop(called_off);
+        drop(steps);
         let has_volumes = !start.spec.container.volumes.is_empty();
         let limited = !start.spec.container.io.is_unlimited();
         let init_processes = prepare::has_init_processes(&start.spec.container);
@@ -388,16 +388,28 @@ fn supervisor_message(bundle: &Bundle) -> Option<String> {
     line.trim_end().strip_prefix(supervisor::MESSAGE_PREFIX).map(str::to_string)
 }
 
-/// Runs one step of a start, until the deadline of a gang's member if there is one. A timeout uses up a retry,
-/// because the gang would otherwise take the same room again and again.
-async fn before<T>(
+/// Ends the steps that prepare a start early if the start is cancelled or overdue.
+struct Steps {
+    /// Only the members of a gang have a deadline.
     deadline: Option<Instant>,
-    what: &str,
-    step: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    let Some(deadline) = deadline else { return step.await };
-    timeout_at(deadline, step).await.unwrap_or_else(|_| {
-        let why = format!("it did not get its {what} within {GANG_PREPARE_MINUTES} minutes");
-        Err(Failure { why, fault: Fault::Task, symptom: None })
-    })
+    /// A dropped sender cancels the start just as a message does.
+    called_off: oneshot::Receiver<()>,
+}
+
+impl Steps {
+    /// Runs one step. A timeout uses up a retry, because the gang would otherwise take the same room again and again.
+    async fn run<T>(
+        &mut self,
+        what: &str,
+        step: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            biased;
+            result = step => result,
+            _ = &mut self.called_off => Err(transient("its start was cancelled")),
+            () = sleep_until(self.deadline.unwrap_or_else(Instant::now)), if self.deadline.is_some() => {
+                Err(lasting(format!("it did not get its {what} within {GANG_PREPARE_MINUTES} minutes")))
+            }
+        }
+    }
 }
