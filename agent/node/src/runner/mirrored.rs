@@ -94,9 +94,8 @@ impl Watched {
         self.check_plain_volumes(key.clone(), container.clone()).await?;
         self.tell(RunEvent::Phase("creating the disk image for its mirrored volumes".into()));
         let mirrors = self.containers.mirrors.clone();
-        let node = self.node.clone();
         let key = key.clone();
-        let converted = detached(turn, async move { mirrors.convert_to_mirrored(key, bytes, node).await });
+        let converted = detached(turn, async move { mirrors.convert_to_mirrored(key, bytes).await });
         converted.await.map_err(|error| {
             let why = format!("cannot mirror its volumes: {error}");
             if error.kind() == ErrorKind::FileTooLarge { lasting(why) } else { transient(why) }
@@ -122,9 +121,8 @@ impl Watched {
     ) -> Result<(), Failure> {
         self.tell(RunEvent::Phase("copying its volumes out of their mirrored disk image".into()));
         let mirrors = self.containers.mirrors.clone();
-        let node = self.node.clone();
         let key = key.clone();
-        let converted = detached(turn, async move { mirrors.convert_to_plain(key, id, node).await });
+        let converted = detached(turn, async move { mirrors.convert_to_plain(key, id).await });
         converted
             .await
             .map_err(|error| transient(format!("cannot convert its volumes to a single copy: {error}")))

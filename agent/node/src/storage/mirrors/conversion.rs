@@ -18,14 +18,11 @@ use std::{
 };
 
 use agent_core::event::{Event, RunId};
-use agent_member::handles::node_handle::NodeHandle;
-use host::own_thread::in_own_thread;
-use ledger::Ledger;
 use model::{obstacle::format_amount, resources::DISK, volume::VolumeKey};
 use oci_image::disk;
 use tokio::time::timeout;
 
-use super::{CopyGuard, Mirrors, Note, Stage};
+use super::{CopyGuard, Mirrors, Note, Stage, blocking};
 use crate::storage::volumes::mirrored::IndexLock;
 
 /// How long a conversion waits for other tasks to stop, and for a backup to end.
@@ -40,7 +37,7 @@ pub(super) async fn roll_forward(mirrors: &Mirrors, copy: &CopyGuard) -> io::Res
     let conversion = Conversion { mirrors: mirrors.clone(), copy: copy.clone(), key };
     match stage {
         Stage::Mirrored => Ok(()),
-        Stage::Building => conversion.blocking(Conversion::delete_copy).await,
+        Stage::Building => conversion.blocking(|it| it.copy.delete()).await,
         Stage::Built => conversion.record_mirror().await,
         Stage::Extracted { epoch } => conversion.remove_mirror(epoch).await.map(drop),
         Stage::Diverged { from } if from == copy.id() => conversion.blocking(|it| it.copy.renumber()).await,
@@ -74,23 +71,19 @@ impl Conversion {
         work: impl FnOnce(&Conversion) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let conversion = self.clone();
-        let done = in_own_thread(move || -> io::Result<T> {
+        blocking(move || {
             let _pool = conversion.mirrors.volumes.hold_pool(&conversion.key.job.owner)?;
             work(&conversion)
-        });
-        done.await?
+        })
+        .await
     }
 
     fn set_stage(&self, stage: Stage) -> io::Result<()> {
         self.copy.write_note(Note { key: self.key.clone(), stage })
     }
 
-    fn delete_copy(&self) -> io::Result<()> {
-        self.copy.delete()
-    }
-
     /// Stops the tasks that share the volumes, and locks the index. New uses must be forbidden already.
-    fn evict_users(&self, node: &NodeHandle) -> io::Result<IndexLock> {
+    fn evict_users(&self) -> io::Result<IndexLock> {
         let volumes = &self.mirrors.volumes;
         let alone = volumes.lock_index(&self.key, USERS_TIMEOUT)?;
         let deadline = Instant::now() + USERS_TIMEOUT;
@@ -101,24 +94,23 @@ impl Conversion {
             }
             let runs = bundles.iter().filter_map(|bundle| bundle.config().ok()?.run.parse::<RunId>().ok());
             let reason = format!("the volumes of {} get another number of copies", self.key);
-            node.tell(Event::StopHere { copies: runs.map(|run| run.copy()).collect(), reason });
+            self.mirrors.node.tell(Event::StopHere { copies: runs.map(|run| run.copy()).collect(), reason });
             sleep(POLL_INTERVAL);
         }
         Err(io::Error::other("the other tasks that use the volumes have not stopped yet"))
     }
 
-    async fn wait_for_ledger(&self, holds: impl Fn(&Ledger) -> bool) -> io::Result<()> {
+    /// Whether the local ledger has the mirror, or has discarded this copy.
+    fn is_recorded(&self) -> bool {
         let cell = &self.mirrors.cell;
-        let mut applied = cell.ledger.applied_index();
-        let reached = async {
-            while !holds(&cell.state()) {
-                applied.changed().await.map_err(io::Error::other)?;
-            }
-            io::Result::Ok(())
-        };
-        timeout(LEDGER_TIMEOUT, reached)
-            .await
-            .map_err(|_| io::Error::other("this node's ledger is behind"))?
+        let ledger = cell.state();
+        ledger.volumes.mirror(self.copy.id()).is_some()
+            || ledger.volumes.is_discarded(cell.me(), self.copy.id())
+    }
+
+    async fn wait_until_recorded(&self) -> io::Result<()> {
+        let _ = timeout(LEDGER_TIMEOUT, self.mirrors.cell.wait_until(|| self.is_recorded())).await;
+        if self.is_recorded() { Ok(()) } else { Err(io::Error::other("this node's ledger is behind")) }
     }
 }
 

@@ -18,10 +18,7 @@ impl Conversion {
         });
         let step = MirrorStep { key: self.key.clone(), id, change: change.await? };
         self.mirrors.propose(step).await?;
-        self.wait_for_ledger(|ledger| {
-            ledger.volumes.mirror(id).is_some() || ledger.volumes.is_discarded(node, id)
-        })
-        .await?;
+        self.wait_until_recorded().await?;
         self.blocking(|it| it.set_stage(Stage::Mirrored)).await?;
         if let Some((aside, _)) = self.mirrors.cell.state().volumes.mirror(id) {
             let text =

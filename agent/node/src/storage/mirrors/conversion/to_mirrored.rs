@@ -2,8 +2,8 @@
 
 use std::io::{self, ErrorKind};
 
-use agent_member::{cell::session::random_nonce, handles::node_handle::NodeHandle};
-use ledger::{Ledger, MirrorChange, MirrorStep};
+use agent_member::cell::session::random_nonce;
+use ledger::{MirrorChange, MirrorStep};
 use model::{mirror::MirrorId, obstacle::format_amount, resources::DISK, volume::VolumeKey};
 use oci::storage::sized_dir::mirrored;
 use wire::mirrors::MirrorResponse;
@@ -15,30 +15,25 @@ impl Mirrors {
     ///
     /// # Errors
     /// Fails with `FileTooLarge` if the files do not fit. No failure loses files.
-    pub(crate) async fn convert_to_mirrored(
-        &self,
-        key: VolumeKey,
-        bytes: u64,
-        node: NodeHandle,
-    ) -> io::Result<()> {
+    pub(crate) async fn convert_to_mirrored(&self, key: VolumeKey, bytes: u64) -> io::Result<()> {
         let copy = self.lock(MirrorId(random_nonce())).await;
         let conversion = Conversion { mirrors: self.clone(), copy, key };
-        let built = conversion
-            .blocking(move |it| it.build(bytes, &node).or_else(|error| it.delete_copy().and(Err(error))));
+        let built =
+            conversion.blocking(move |it| it.build(bytes).or_else(|error| it.copy.delete().and(Err(error))));
         built.await?;
         conversion.record_mirror().await
     }
 }
 
 impl Conversion {
-    fn build(&self, bytes: u64, node: &NodeHandle) -> io::Result<()> {
+    fn build(&self, bytes: u64) -> io::Result<()> {
         let volumes = &self.mirrors.volumes;
         // Most failures happen here, before any task is stopped.
         self.allocate(bytes)?;
         volumes.claim_for_plain(&self.key)?;
         volumes.register_mirror(&self.key, self.copy.id());
         volumes.wait_for_plain_starts(&self.key)?;
-        let _alone = self.evict_users(node)?;
+        let _alone = self.evict_users()?;
         let paths = volumes.paths_to_convert(&self.key)?;
         let dir = self.mirrors.copy_dir(self.copy.id());
         mirrored::format(&dir.image(), &paths)?;
@@ -80,17 +75,13 @@ impl Conversion {
     /// Proposes the mirror. Then deletes the plain files if the ledger has it, or the disk image if the ledger rejects it.
     pub(super) async fn record_mirror(&self) -> io::Result<()> {
         let id = self.copy.id();
-        let node = self.mirrors.cell.me();
-        let is_recorded = move |ledger: &Ledger| {
-            ledger.volumes.mirror(id).is_some() || ledger.volumes.is_discarded(node, id)
-        };
-        if !is_recorded(&self.mirrors.cell.state()) {
+        if !self.is_recorded() {
             let bytes = self.blocking(move |it| it.mirrors.copy_dir(id).image().metadata()).await?.len();
             if let Some(why) = self.propose_creation(bytes).await? {
-                self.blocking(Conversion::delete_copy).await?;
+                self.blocking(|it| it.copy.delete()).await?;
                 return Err(io::Error::other(why));
             }
-            self.wait_for_ledger(is_recorded).await?;
+            self.wait_until_recorded().await?;
         }
         self.blocking(|it| {
             it.mirrors.volumes.delete_converted(&it.key)?;

@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use agent_member::handles::node_handle::NodeHandle;
 use host::private_files;
 use ledger::{MirrorChange, MirrorStep};
 use model::{
@@ -31,18 +30,13 @@ pub(super) enum Removal {
 
 impl Mirrors {
     /// Copies the files out of a mounted mirror, and removes the mirror.
-    pub(crate) async fn convert_to_plain(
-        &self,
-        key: VolumeKey,
-        id: MirrorId,
-        node: NodeHandle,
-    ) -> io::Result<()> {
+    pub(crate) async fn convert_to_plain(&self, key: VolumeKey, id: MirrorId) -> io::Result<()> {
         // With a higher generation, these files could later displace those of a promoted secondary.
         let generation = self.cell.state().volumes.get(&key).map(|record| record.copy.generation);
         self.replace(key, id, move |it| {
             let work = it.mirrors.volumes.arrival_dir(&it.key.job, &format!("conversions/{id}"));
             let staged = it
-                .extract(&work, &node)
+                .extract(&work)
                 .and_then(|()| it.mirrors.volumes.stage(&it.key, &work, generation.unwrap_or_default()));
             staged.and(delete_tree(&work))
         })
@@ -124,7 +118,7 @@ impl Conversion {
         }
     }
 
-    fn extract(&self, work: &Path, node: &NodeHandle) -> io::Result<()> {
+    fn extract(&self, work: &Path) -> io::Result<()> {
         let volumes = &self.mirrors.volumes;
         // The copy's lock and the pool's hold keep the mirror mounted from here on.
         volumes.check_mirror_online(&self.key)?;
@@ -132,7 +126,7 @@ impl Conversion {
         private_files::create_directory(work)?;
         check_room(work, used_by(&volumes.paths_to_convert(&self.key)?))?;
         volumes.set_mirror_mounted(self.copy.id(), false);
-        let _alone = self.evict_users(node)?;
+        let _alone = self.evict_users()?;
         mirrored::copy_files(&volumes.paths_to_convert(&self.key)?, work)?;
         if !volumes.mount_point(&self.key).is_mount_point() {
             return Err(io::Error::other("the mirror was unmounted while its files were copied"));
@@ -147,7 +141,7 @@ impl Conversion {
             match removal {
                 Removal::Done => {
                     it.mirrors.volumes.install_staged(&it.key)?;
-                    it.delete_copy()?;
+                    it.copy.delete()?;
                 }
                 Removal::Deposed => {
                     // In the other order, a crash could leave a note that vouches for half-deleted files.
