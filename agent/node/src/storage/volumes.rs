@@ -64,7 +64,7 @@ pub(crate) const MAX_VOLUMES_PER_OWNER: usize = 1_000;
 const LAST_USE_FILE: &str = ".used";
 
 /// Access to the directory with all volumes. Clones share their state.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Volumes {
     root: PathBuf,
     changed: Arc<Notify>,
@@ -93,19 +93,7 @@ struct LastUse {
 impl Volumes {
     /// Manages the volumes under `root`, which is created on demand.
     pub fn new(root: PathBuf) -> Volumes {
-        Volumes {
-            root,
-            changed: Arc::default(),
-            pool_created: Arc::default(),
-            starts: Arc::default(),
-            usage: Arc::default(),
-            locks: Arc::default(),
-            is_list_stale: Arc::default(),
-            size_failures: Arc::default(),
-            growth_failures: Arc::default(),
-            repairs: Arc::default(),
-            mirrored: Arc::default(),
-        }
+        Volumes { root, ..Volumes::default() }
     }
 
     fn job_dir(&self, job: &JobKey) -> PathBuf {

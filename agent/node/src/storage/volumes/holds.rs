@@ -4,18 +4,17 @@
 //! which mounts the images or fails. These operations perform blocking I/O.
 
 use std::{
-    collections::BTreeMap,
     io,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     thread::sleep,
     time::{Duration, Instant},
 };
 
-use host::sync::locked;
+use host::{lanes::PerKey, sync::locked};
 use model::{ids::JobKey, volume::VolumeKey};
 use oci::storage::sized_dir::{SizedDir, Space, unmount_images_below};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
@@ -33,7 +32,7 @@ pub struct Hold {
 /// A lock for each path, so that no owner waits for another.
 #[derive(Debug, Default)]
 pub(super) struct Locks {
-    by_path: Mutex<BTreeMap<PathBuf, Weak<RwLock<()>>>>,
+    by_path: PerKey<RwLock<()>>,
     /// Held while the disk's free space is divided among the pools, but never during I/O in a pool.
     pub(super) balancing: Mutex<Resizes>,
     /// The agent is ending and has unmounted everything.
@@ -42,11 +41,7 @@ pub(super) struct Locks {
 
 impl Locks {
     pub(super) fn of(&self, path: &Path) -> Arc<RwLock<()>> {
-        let mut by_path = locked(&self.by_path);
-        by_path.retain(|_, lock| lock.strong_count() > 0);
-        let lock = by_path.get(path).and_then(Weak::upgrade).unwrap_or_default();
-        by_path.insert(path.to_owned(), Arc::downgrade(&lock));
-        lock
+        self.by_path.get(&path.to_string_lossy(), RwLock::default)
     }
 
     pub(super) fn shared(&self, path: &Path) -> OwnedRwLockReadGuard<()> {

@@ -39,10 +39,7 @@ use super::{Hold, Volumes, VolumesByJob, sizes::runs_using, subdirectories};
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// While this exists, no start, backup or command uses the volumes of an index.
-#[must_use]
-pub struct IndexLock {
-    _guard: OwnedRwLockWriteGuard<()>,
-}
+pub type IndexLock = OwnedRwLockWriteGuard<()>;
 
 /// A directory that is ready for a mirror's file system. Keep this until the mount is done.
 #[must_use]
@@ -173,8 +170,7 @@ impl Volumes {
     /// Waits up to `timeout` until nothing holds the volumes of an index. A start holds them until its run is among the
     /// [`Volumes::runs_using_index`].
     pub fn lock_index(&self, key: &VolumeKey, timeout: Duration) -> io::Result<IndexLock> {
-        let guard = self.locks.exclusive(&self.index_dir(&key.job, key.index), timeout)?;
-        Ok(IndexLock { _guard: guard })
+        self.locks.exclusive(&self.index_dir(&key.job, key.index), timeout)
     }
 
     /// The runs that have not exited, and mount a volume of the index. Performs blocking I/O, but not in the volumes.
