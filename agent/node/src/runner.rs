@@ -200,7 +200,7 @@ impl Runner {
                         spawn_for(run, main_begins(self.node.clone(), run, state.init));
                         return Ok(FoundRun::Initializing { pid });
                     };
-                    ran_ms = ran_ms.saturating_sub(u64::try_from(after.as_millis()).unwrap_or(u64::MAX));
+                    ran_ms = ran_ms.saturating_sub(clock::millis(after));
                 }
                 Ok(FoundRun::Running {
                     pid,

@@ -137,37 +137,38 @@ impl Containers {
         let bundle = self.bundle(run);
         let name = run.to_string();
         self.networks.detach(&name);
-        if bundle.dir().exists() {
-            self.storage.logs.retain(run, &bundle.log(), outcome).map_err(io::Error::other)?;
-            let config = bundle.config().ok();
-            if config.is_none() {
-                // Without the configuration the cgroup paths are unknown, but the cgroups have the run's
-                // name.
-                self.tree.kill(&name).and_then(|()| self.tree.remove(&name)).map_err(io::Error::other)?;
-            }
-            let layer = bundle.layer();
-            // If the files cannot be retained, they are deleted, so that the removal does not wait. If disk
-            // space is low, no files are retained.
-            if !is_disk_short(&self.bundles)
-                && !is_disk_short(&bundle.upper())
-                && let Err(error) = self.storage.retained.retain(run, &bundle)
-            {
-                tracing::warn!("{run}: {error}");
-            }
-            if let Err(error) = retire(&layer) {
-                tracing::warn!("{run}: cannot return its unused disk space to its pool: {error}");
-            }
-            container::remove(&bundle).map_err(io::Error::other)?;
-            if let Some(project) = config.and_then(|config| config.project)
-                && let Some(quotas) = &self.quotas
-                && let Err(error) = quotas.set_limit(project, None)
-            {
-                tracing::warn!("{run}: cannot remove its quota: {error}");
-            }
-            Ok(())
-        } else {
-            self.tree.kill(&name).and_then(|()| self.tree.remove(&name)).map_err(io::Error::other)
+        let remove_cgroups =
+            || self.tree.kill(&name).and_then(|()| self.tree.remove(&name)).map_err(io::Error::other);
+        if !bundle.dir().exists() {
+            return remove_cgroups();
         }
+        self.storage.logs.retain(run, &bundle.log(), outcome).map_err(io::Error::other)?;
+        let config = bundle.config().ok();
+        if config.is_none() {
+            // Without the configuration the cgroup paths are unknown, but the cgroups have the run's
+            // name.
+            remove_cgroups()?;
+        }
+        let layer = bundle.layer();
+        // If the files cannot be retained, they are deleted, so that the removal does not wait. If disk
+        // space is low, no files are retained.
+        if !is_disk_short(&self.bundles)
+            && !is_disk_short(&bundle.upper())
+            && let Err(error) = self.storage.retained.retain(run, &bundle)
+        {
+            tracing::warn!("{run}: {error}");
+        }
+        if let Err(error) = retire(&layer) {
+            tracing::warn!("{run}: cannot return its unused disk space to its pool: {error}");
+        }
+        container::remove(&bundle).map_err(io::Error::other)?;
+        if let Some(project) = config.and_then(|config| config.project)
+            && let Some(quotas) = &self.quotas
+            && let Err(error) = quotas.set_limit(project, None)
+        {
+            tracing::warn!("{run}: cannot remove its quota: {error}");
+        }
+        Ok(())
     }
 
     /// Stops all containers on this node and removes their data. Used when the cell is deleted.

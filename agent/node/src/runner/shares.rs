@@ -22,7 +22,11 @@ use agent_core::{
     shares::{MAX_TASKS, available_log_bytes, guaranteed_log_bytes},
 };
 use agent_member::handles::node_handle::NodeHandle;
-use host::{sync::locked, ticks::tick};
+use host::{
+    private_files::{self, Flush},
+    sync::locked,
+    ticks::tick,
+};
 use model::{
     ceilings::NodeCeilings,
     error::{ErrorCode, Refusal},
@@ -169,9 +173,7 @@ impl Containers {
     fn save_share(&self, run: RunId) -> std::io::Result<()> {
         let Some(share) = locked(&self.shares.runs).get(&run).cloned() else { return Ok(()) };
         let path = self.bundle(run).dir().join(FILE);
-        let new = path.with_extension("new");
-        fs::write(&new, serde_json::to_vec(&share)?)?;
-        fs::rename(new, path)
+        private_files::replace(&path, &serde_json::to_vec(&share)?, Flush::No)
     }
 
     /// Sets how much of the tmpfs a run's files take, unless that exceeds its owner's share.

@@ -26,6 +26,12 @@ pub(crate) fn older_than(runs: Vec<(RunId, SystemTime)>, after: Duration) -> imp
     runs.into_iter().filter_map(move |(run, ended)| (clock::wall_ms(ended) <= cutoff_ms).then_some(run))
 }
 
+/// The size of the files in a directory. A log can be rotated or moved at any time, so errors count as 0.
+pub(crate) fn bytes_in(dir: &Path) -> u64 {
+    let Ok(entries) = fs::read_dir(dir) else { return 0 };
+    entries.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).sum()
+}
+
 /// The file beside the log's segments that holds its [`Origin`].
 const JOB: &str = "job";
 

@@ -1,13 +1,13 @@
 //! Measures what a tenant uses on this node, for `covey user quota ls`.
 
-use std::{fs, io, path::Path};
+use std::io;
 
 use agent_core::shares::MIN_PROCESSES;
 use host::sync::locked;
 use model::ceilings::{CeilingUse, Ceilings, TenantUse};
 
 use super::Share;
-use crate::runner::Containers;
+use crate::{runner::Containers, storage::logs::bytes_in};
 
 impl Containers {
     /// Returns what a tenant with these ceilings uses and may use. Performs blocking I/O.
@@ -28,10 +28,4 @@ impl Containers {
             processes,
         })
     }
-}
-
-/// The size of the files in a directory. A log can be rotated or moved at any time, so errors count as 0.
-fn bytes_in(dir: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(dir) else { return 0 };
-    entries.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).sum()
 }

@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    fs,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -21,7 +21,7 @@ use agent_member::dir::{DirError, io_error};
 use host::{clock, private_files, sync::locked};
 use sys::os::if_found;
 
-use super::{Origin, list_runs, origin};
+use super::{Origin, bytes_in, list_runs, origin};
 
 /// Marks the normal runs and not the failed ones, so that a log is kept longer if a full disk prevents the mark.
 const NORMAL_MARK: &str = "normal";
@@ -210,13 +210,12 @@ impl RetainedLogs {
 
     fn describe(&self, run: RunId, ended: SystemTime) -> RetainedLog {
         let path = self.path(run);
-        let size = |entry: io::Result<fs::DirEntry>| Some(entry.ok()?.metadata().ok()?.len());
         RetainedLog {
             run,
             job: origin(&path).map(|origin| origin.job.base()),
             outcome: if path.join(NORMAL_MARK).exists() { RunOutcome::Normal } else { RunOutcome::Failed },
             ended_ms: clock::wall_ms(ended),
-            bytes: fs::read_dir(&path).into_iter().flatten().filter_map(size).sum(),
+            bytes: bytes_in(&path),
         }
     }
 
