@@ -94,19 +94,8 @@ pub async fn join(
     join_from(None, dir, addresses, token, name, cell, setback).await
 }
 
-/// Like [`join`], through the member that has sent `invitation`.
-pub async fn join_invited(
-    dir: &DataDir,
-    invitation: &Invitation,
-    token: &Token,
-    name: Option<&str>,
-    cell: Option<&str>,
-    setback: impl FnMut(&str),
-) -> Result<Identity, JoinError> {
-    join_from(Some(invitation), dir, &[invitation.from.to_string()], token, name, cell, setback).await
-}
-
-async fn join_from(
+/// Like [`join`]. With an `invitation`, `addresses` must name only the member that has sent it.
+pub async fn join_from(
     invitation: Option<&Invitation>,
     dir: &DataDir,
     addresses: &[String],

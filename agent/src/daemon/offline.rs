@@ -60,7 +60,9 @@ pub async fn accept_invitation(
 ) -> Result<Identity, AgentError> {
     let name = config.name.as_deref();
     let cell = config.cell.as_deref();
-    let joined = join::join_invited(dir, &invitation, token, name, cell, open::warn_of_retry).await;
+    let inviter = [invitation.from.to_string()];
+    let joined =
+        join::join_from(Some(&invitation), dir, &inviter, token, name, cell, open::warn_of_retry).await;
     invitation.release_port().await;
     Ok(joined?)
 }
