@@ -100,7 +100,7 @@ pub fn change(
 ) -> Result<Command, Refusal> {
     if value.len() > MAX_SECRET_BYTES {
         let message = format!("the secret {secret} has more than {} MiB", MAX_SECRET_BYTES >> 20);
-        return Err(Refusal::new(ErrorCode::Invalid, message, None));
+        return Err(Refusal::invalid(message));
     }
     let old =
         find(cell, who, &secret).ok().filter(|old| open(who, &old.sealed).is_ok_and(|old| old == value));
@@ -196,7 +196,7 @@ pub async fn answer(
 }
 
 fn not_built(key: &SecretKey) -> Refusal {
-    Refusal::new(ErrorCode::Failed, format_args!("the placer is still building the secret {key}"), None)
+    Refusal::failed(format_args!("the placer is still building the secret {key}"))
 }
 
 fn cell_key(who: &IdentityHandle, authority: &CellId) -> Result<Identity, Refusal> {

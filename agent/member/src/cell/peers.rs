@@ -145,7 +145,7 @@ impl Peers {
             (true, _) => {
                 Refusal::new(ErrorCode::Denied, "this node is a worker, and may not make this request", None)
             }
-            _ => Refusal::new(ErrorCode::Denied, why, Some("`covey node promote NODE` makes it a full node")),
+            _ => Refusal::denied(why, "`covey node promote NODE` makes it a full node"),
         };
         Err(AskError::Refused { node, refusal })
     }

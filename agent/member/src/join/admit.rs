@@ -90,7 +90,7 @@ pub async fn admit(
             if ledger.state().missed_rotation().contains(&key.node()) {
                 let message =
                     "this node has missed a rotation of the cell's authority, and needs a new token";
-                return Err(Refusal::new(ErrorCode::Denied, message, Some(super::MISSED_HINT)));
+                return Err(Refusal::denied(message, super::MISSED_HINT));
             }
             let certificate = renew(&ledger.state(), authority, key, now)?;
             Ok(JoinResponse::Renewed { certificate, authority: Some(authority.certificate().to_string()) })
@@ -111,7 +111,7 @@ pub async fn admit(
             if let Some(other) = insists.as_ref().filter(|name| **name != cell.name) {
                 let message = format_args!("this is the cell `{}`, not `{other}`", cell.name);
                 let hint = "leave out --cell, or join another cell";
-                return Err(Refusal::new(ErrorCode::Conflict, message, Some(hint)));
+                return Err(Refusal::conflict(message, hint));
             }
             // Check the key before proposing the entry, which would rename the existing member.
             check_key(&ledger.state(), key)?;
@@ -182,7 +182,7 @@ pub fn renew(
     let node = key.node();
     let again =
         "join it again, with an empty data directory and a new token (`covey cell token` on a member)";
-    let denied = |why: String| Refusal::new(ErrorCode::Denied, why, Some(again));
+    let denied = |why: String| Refusal::denied(why, again);
     if ledger.removed.contains(&node) {
         return Err(denied(format!("the node {node} was removed from this cell")));
     }
@@ -206,7 +206,7 @@ fn check_key(ledger: &Ledger, key: &PublicKey) -> Result<(), Refusal> {
         return Ok(());
     }
     let hint = "join with an empty data directory, which gives this node a new key";
-    Err(Refusal::new(ErrorCode::Denied, format_args!("the node {} has another key", key.node()), Some(hint)))
+    Err(Refusal::denied(format_args!("the node {} has another key", key.node()), hint))
 }
 
 async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refusal> {
@@ -218,14 +218,14 @@ async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refu
     {
         let verb = if matches!(command, Command::Login { .. }) { "user add NAME" } else { "cell token" };
         let hint = format!("`covey {verb}` on a member prints a new one");
-        return Err(Refusal::new(ErrorCode::Denied, "the cell does not know this token", Some(&hint)));
+        return Err(Refusal::denied("the cell does not know this token", &hint));
     }
     let entry = Entry::new(None, clock::now().wall_ms, command);
     let allowance = agent_core::cell::allowance::for_write(Duration::ZERO, ledger.commit_time());
     match timeout(COMMIT_TIMEOUT + allowance, ledger.propose(&entry)).await {
         Err(_) => Err(temporary_refusal("no majority of its voters answers")),
         Ok(Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Encode(_)))) => {
-            Err(Refusal::new(ErrorCode::Invalid, error, None))
+            Err(Refusal::invalid(error))
         }
         Ok(Err(error)) => Err(temporary_refusal(error)),
         Ok(Ok(Answer::Refused(rejection))) => Err(rejection.refusal()),

@@ -78,7 +78,7 @@ pub async fn asked(
                 cell.ledger.admit();
                 Ok(PeerResponse::Done)
             }
-            Err(error) => Err(Refusal::new(ErrorCode::Invalid, error, None)),
+            Err(error) => Err(Refusal::invalid(error)),
         },
         _ => return None,
     };

@@ -15,10 +15,7 @@ use agent_core::node::NodeCore;
 use agent_member::{cell::Cell, handles::node_handle::NodeHandle, journal::Journal};
 use history::{History, SpareBytes, sampler::Sampler};
 use host::{clock, ticks::tick};
-use model::{
-    error::{ErrorCode, Refusal},
-    ids::NodeId,
-};
+use model::{error::Refusal, ids::NodeId};
 use tokio::time::{Instant, sleep, timeout};
 use wire::{
     observe::history::{Batch, Position},
@@ -171,6 +168,6 @@ pub async fn store(
         Some(name) => history.store(from, name, batch, cell.peers.alive()).await,
         None => Err(history::Error::Refused("the sender is not in its roster")),
     };
-    let refused = |error| Refusal::new(ErrorCode::Invalid, format!("cannot store history: {error}"), None);
+    let refused = |error| Refusal::invalid(format!("cannot store history: {error}"));
     stored.map(PeerResponse::HistoryStored).map_err(refused)
 }
