@@ -17,6 +17,8 @@ use host::private_files::{self, Flush};
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use wire::service::Service;
 
+use crate::storage::read_json;
+
 const SERVICES: &str = "services.json";
 const PEERS: &str = "network-peers.json";
 const ADDRESSES: &str = "task-addresses.json";
@@ -25,8 +27,7 @@ const SAVE_DELAY: Duration = Duration::from_secs(1);
 
 /// Reads the list that an earlier agent has stored. If it cannot be read, the placer sends it again.
 pub fn read_services(dir: &Path) -> ServiceList {
-    let text = std::fs::read(dir.join(SERVICES)).unwrap_or_default();
-    let stored = serde_json::from_slice(&text).unwrap_or_else(|_| StoredServices::default());
+    let stored: StoredServices = read_json(&dir.join(SERVICES)).unwrap_or_default();
     // Do not trust the stored `depends_on` conditions, because the machines may have been off since they were
     // met (PROTOCOL dependencies).
     stored.services.into_iter().map(|service| Service { reached: Vec::new(), ..service }).collect()
@@ -40,7 +41,7 @@ pub(super) fn write_services(dir: &Path, list: &ServiceList) -> io::Result<()> {
 
 /// Reads the address book of an earlier agent. Without it, the node only forgets who had the free addresses.
 pub fn read_addresses(dir: &Path) -> AddressBook {
-    serde_json::from_slice(&std::fs::read(dir.join(ADDRESSES)).unwrap_or_default()).unwrap_or_default()
+    read_json(&dir.join(ADDRESSES)).unwrap_or_default()
 }
 
 /// Saves the address book soon after each change. Returns when the node's loop has ended.
@@ -68,7 +69,7 @@ pub(super) async fn save_addresses(
 
 /// Reads the members that an earlier agent has stored. None of them is marked as alive.
 pub(super) fn read_peers(dir: &Path) -> Peers {
-    serde_json::from_slice(&std::fs::read(dir.join(PEERS)).unwrap_or_default()).unwrap_or_default()
+    read_json(&dir.join(PEERS)).unwrap_or_default()
 }
 
 /// Saves the members after each change, for an agent that finds its ledger damaged. Returns when the sender is gone.

@@ -26,9 +26,12 @@ use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
 use super::Containers;
-use crate::network::{
-    proxy_load::History,
-    socket_table::{self, CLOSE_WAIT, ESTABLISHED},
+use crate::{
+    network::{
+        proxy_load::History,
+        socket_table::{self, CLOSE_WAIT, ESTABLISHED},
+    },
+    storage::read_json,
 };
 
 const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
@@ -158,8 +161,7 @@ impl Containers {
 
     /// Reads the limits of the proxy's latest run.
     fn proxy_limits(&self) -> Option<ConnectionLimits> {
-        let latest = self.proxy_bundle()?.dir().join(FILE);
-        let Stored { budget, health_port } = serde_json::from_slice(&fs::read(latest).ok()?).ok()?;
+        let Stored { budget, health_port } = read_json(&self.proxy_bundle()?.dir().join(FILE))?;
         Some(ConnectionLimits {
             ports: PORTS.to_vec(),
             health_port,

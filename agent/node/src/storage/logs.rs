@@ -45,7 +45,7 @@ pub struct Origin {
 
 /// Reads a log's origin. Returns `None` if the log has just been moved or deleted, or if the file is damaged.
 pub fn origin(log: &Path) -> Option<Origin> {
-    serde_json::from_slice(&fs::read(log.join(JOB)).ok()?).ok()
+    super::read_json(&log.join(JOB))
 }
 
 /// Records the job and version that the log belongs to.

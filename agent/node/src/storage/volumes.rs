@@ -42,9 +42,11 @@ use model::{
     volume::VolumeKey,
 };
 use oci::bundle::BundleConfig;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 use sys::os::if_found;
 use tokio::{sync::Notify, task::spawn_blocking, time::timeout};
+
+use super::read_json;
 
 pub use self::copies::relative_path;
 pub use self::holds::Hold;
@@ -246,10 +248,6 @@ fn subdirectories(dir: &Path) -> Vec<(String, PathBuf)> {
     let mut named: Vec<_> = named.filter(|(name, _)| !is_reserved(name)).collect();
     named.sort();
     named
-}
-
-fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
 /// Writes a file atomically.
