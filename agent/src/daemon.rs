@@ -12,23 +12,45 @@ mod open;
 mod own_address;
 mod own_ports;
 pub mod placer;
-mod start;
 mod streams;
 pub mod wait;
 
-use std::{env, fs, path::PathBuf, pin::Pin, sync::atomic::Ordering};
+use std::{
+    env, fs,
+    future::pending,
+    path::PathBuf,
+    pin::Pin,
+    sync::{Arc, atomic::Ordering},
+};
 
-use agent_control::upgrades;
+use agent_control::{
+    Control,
+    upgrades::{self, Upgrades, level},
+};
+use agent_member::{handles::Handles, join::removed};
+use agent_node::{
+    discovery::{self, Discovery},
+    failed_disk,
+    machine::{devices, orphans},
+    storage::leftovers::Leftovers,
+};
+use agent_server::nodes::workers::Workers;
 use host::supervision::Supervisor;
 use model::node::NodeInfo;
 use nix::sys::stat::{Mode, umask};
 use tokio::{
     signal::unix::{SignalKind, signal},
-    sync::mpsc::unbounded_channel,
+    sync::mpsc::{UnboundedSender, unbounded_channel},
 };
 
-use self::{assemble::assemble, end::End, open::open};
-use crate::config::Config;
+use self::{
+    assemble::{Agent, assemble},
+    end::{End, Running},
+    membership::{blocks, early_election, ledger_copy, member_events, reach, role, voter_speed, voters},
+    open::{Opened, open},
+    streams::Streams,
+};
+use crate::{config::Config, memory};
 
 pub use self::{
     error::{AgentError, Lasting},
@@ -106,4 +128,156 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
     // A stale socket file is harmless, because the next agent replaces it.
     let _ = fs::remove_file(&config.socket);
     running.end(end).await
+}
+
+// The third phase of agent startup runs all components under the supervisor. If one of them ends, the agent
+// exits.
+
+impl Agent {
+    /// Starts all components. A component can ask the agent to exit by sending to `ends`.
+    fn start(
+        self,
+        opened: Opened,
+        config: &Config,
+        supervisor: &Supervisor,
+        ends: UnboundedSender<End>,
+    ) -> (Running, Ready) {
+        let Opened { time, dir, listener, mut driver, inbox, copy, addr, .. } = opened;
+        let Agent { handles, containers, local_services, audit, control, server, report, .. } = self;
+        let Handles { node, cell, journal, identity, .. } = &handles;
+        let is_removed = identity.identity().removed.is_some();
+        let record = orphans::record::write(cell.me(), dir.path());
+        let record = record.map_err(|error| {
+            journal.warn(format!("cannot record in /run where this node's data is: {error}; if the directory is deleted while the agent is down, its packet rules stay"));
+        });
+        let tasks = self.node.snapshots();
+
+        let range = config.service_range;
+        let mut reserved_ports = config.reserved_ports.clone();
+        reserved_ports.extend(&config.private_network.allow_ports);
+        let settings = discovery::Settings {
+            dir: dir.path().to_path_buf(),
+            addr,
+            range,
+            reserved_ports,
+            released_ports: config.released_ports.clone(),
+        };
+        let discovery = Discovery::new(containers.clone(), node.clone(), journal.clone(), settings);
+        let discovery =
+            supervisor.spawn("service discovery", discovery.run(local_services.clone(), self.withdrawals));
+        supervisor.spawn("node", self.node.run(self.first, inbox));
+        supervisor.spawn("placer", self.placer.run());
+        let routed = containers.clone();
+        let restore_routes = move || routed.networks.restore();
+        supervisor.spawn("mesh", containers.mesh.clone().maintain(cell.clone(), restore_routes));
+        supervisor.spawn("mesh routes", reach::follow_routes(cell.clone()));
+        supervisor.spawn("relay connections", reach::keep_connections(cell.clone()));
+        supervisor.spawn("own reach", reach::publish(cell.clone(), node.clone(), containers.mesh.clone()));
+
+        let (news, arrived) = driver.take_receivers();
+        supervisor.spawn(
+            "membership",
+            member_events::record_events(news, cell.clone(), journal.clone(), ends.clone()),
+        );
+        supervisor
+            .spawn("members file", member_events::persist_addresses(cell.clone(), member_events::path(&dir)));
+        supervisor.spawn(
+            "ledger copy",
+            ledger_copy::sync_copy(cell.clone(), copy, node.clone(), local_services.clone(), journal.clone()),
+        );
+        start_membership(supervisor, &handles, &control.upgrades, ends.clone());
+
+        supervisor
+            .spawn("clock", agent_member::clock::keep_time(cell.clone(), time, dir.path().to_path_buf()));
+        agent_control::start(supervisor, &handles, control.clone(), dir.path());
+        let lasting_dir = (!config.dev).then(|| dir.path().to_path_buf());
+        agent_member::start(supervisor, &handles, &audit, lasting_dir.clone());
+        let storage = &containers.storage;
+        let leftovers = Leftovers { logs: storage.logs.clone(), files: storage.retained.clone() };
+        agent_images::start(supervisor, &handles, &storage.images, config.collect, leftovers);
+        let parts = agent_node::Parts {
+            containers: containers.clone(),
+            scraper: self.scraper,
+            tasks,
+            local_services: local_services.clone(),
+            devices: devices::Sources::new(&config.devices, &config.capacity),
+            data: config.data.clone(),
+            capacity: config.capacity.clone(),
+            orphan_cleanup: lasting_dir,
+        };
+        let Control { examiner, upgrades, .. } = control.clone();
+        let request_self_check = move || examiner.request_self_check();
+        let disk =
+            failed_disk::watch(config.data.clone(), node.clone(), cell.clone(), request_self_check.clone());
+        supervisor.spawn("disk failure", async move {
+            disk.await;
+            // If the receiver is gone, the agent is already shutting down.
+            let _ = ends.send(End::DiskRepaired);
+            pending().await
+        });
+        agent_node::start(supervisor, &handles, parts, request_self_check);
+        supervisor.spawn("own memory", memory::trim_periodically());
+
+        let streams = Streams {
+            cell: cell.clone(),
+            journal: journal.clone(),
+            identity: identity.clone(),
+            node: node.clone(),
+            placer: handles.placer.clone(),
+            local_services,
+            audit,
+            images: storage.images.clone(),
+            control,
+            mirrors: containers.mirrors.clone(),
+            workers: Workers::new(&handles, storage.images.clone()),
+            reach_reports: reach::ReachReports::default(),
+            server: server.clone(),
+        };
+        supervisor.spawn("streams", streams::serve(arrived, Arc::new(streams)));
+        let requests = agent_server::start(supervisor, server, listener, self.https_port);
+
+        journal.node("agent_started", format!("covey {} started", upgrades::version()));
+        if is_removed {
+            removed::begin(identity, node, journal);
+        }
+        report.warnings.iter().for_each(|warning| journal.warn(warning.clone()));
+        let discovery = discovery.abort_handle();
+
+        let running = Running {
+            dir,
+            record: record.ok(),
+            discovery,
+            requests,
+            driver,
+            handles,
+            containers,
+            upgrades,
+            left: self.left,
+            dev: config.dev,
+        };
+        (running, report)
+    }
+}
+
+/// Starts the loops that manage voters, elections, the roster and this node's role.
+fn start_membership(
+    supervisor: &Supervisor,
+    handles: &Handles,
+    upgrades: &Upgrades,
+    ends: UnboundedSender<End>,
+) {
+    let Handles { node, placer, cell, journal, identity } = handles;
+    let cell = || cell.clone();
+    let identity = || identity.clone();
+    let survey = level::Survey::new(upgrades.known_since.clone());
+    let speeds = voter_speed::SharedSpeeds::default();
+    supervisor.spawn("voter speeds", voter_speed::run(cell(), speeds.clone(), journal.clone()));
+    supervisor
+        .spawn("voters", voters::run(cell(), placer.clone(), identity(), journal.clone(), survey, speeds));
+    supervisor.spawn("address blocks", blocks::assign(cell(), placer.clone()));
+    supervisor.spawn("elections", voters::manage_candidacy(cell()));
+    supervisor.spawn("early elections", early_election::run(cell()));
+    supervisor.spawn("authority", voters::drop_authority_when_demoted(cell(), identity()));
+    supervisor.spawn("roster", member_events::follow(cell(), identity(), node.clone(), journal.clone()));
+    supervisor.spawn("role", role::follow(cell(), identity(), journal.clone(), ends));
 }

@@ -13,18 +13,21 @@
 //! - Timeouts follow each member's round trip (`distance`).
 
 mod distance;
-mod hearsay;
 mod packet;
-mod reunion;
 mod seen;
 mod suspicion;
 mod timing;
-mod verdict;
 
-use std::{collections::BTreeMap, mem, net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    net::SocketAddr,
+    time::Duration,
+};
 
 use foca::{
-    AccumulatingRuntime, Foca, Message, NoCustomBroadcast, OwnedNotification, PostcardCodec, State, Timer,
+    AccumulatingRuntime, Foca, Header, Member, Message, NoCustomBroadcast, OwnedNotification, PostcardCodec,
+    State, Timer,
 };
 use model::{ids::NodeId, util::fnv::fnv1a};
 use rand_chacha::{
@@ -35,7 +38,7 @@ use rand_chacha::{
 use self::{
     distance::{ProbeTimeout, Probes},
     packet::Packet,
-    suspicion::Suspicions,
+    suspicion::{Check, Suspicions},
 };
 use crate::peer::Peer;
 
@@ -464,3 +467,252 @@ impl Membership {
 }
 
 type MyFoca = Foca<Peer, PostcardCodec, ChaCha8Rng, NoCustomBroadcast>;
+
+// Handles a worker's claims about other members. A higher epoch permanently replaces a member's address, so
+// a new identity reported by a worker is accepted only once that member has responded under it
+// (PROTOCOL worker-allowlist).
+
+impl Membership {
+    /// Applies a worker's `state()`.
+    fn apply_workers_state(&mut self, seen: Vec<MemberState>, now: Duration) {
+        let (known, new): (Vec<_>, Vec<_>) = seen.into_iter().partition(|one| self.knows(&one.peer));
+        self.probe_hearsay(new.iter().filter(|one| one.health != Health::Dead).map(|one| one.peer));
+        self.apply_state(known, now);
+    }
+
+    /// Removes the unverified claims from a packet sent by the worker `from`, and probes the members that
+    /// they name.
+    fn take_hearsay(&mut self, from: NodeId, packet: &mut Packet) {
+        let new: Vec<_> =
+            packet.updates.extract_if(.., |one| one.id().id != from && !self.knows(one.id())).collect();
+        self.probe_hearsay(new.iter().filter(|one| one.state() != State::Down).map(|one| *one.id()));
+    }
+
+    /// Returns whether a worker's update about `peer` is accepted. `peer` must exactly match this node or a
+    /// known live member.
+    fn knows(&self, peer: &Peer) -> bool {
+        *peer == self.me() || self.alive.get(&peer.id) == Some(peer)
+    }
+
+    /// Probes identities that a worker reports as alive, if they are newer than the known ones.
+    fn probe_hearsay(&mut self, peers: impl Iterator<Item = Peer>) {
+        let me = self.me();
+        let is_news = |peer: &Peer| {
+            let mut known = self.foca.iter_membership_state().map(|member| member.id());
+            peer.id != me.id
+                && peer.known_id().is_some()
+                && !known.any(|old| old.id == peer.id && old.order() >= peer.order())
+        };
+        let news: Vec<Peer> = peers.take(timing::MAX_CHECKS).filter(is_news).collect();
+        for peer in news {
+            self.send_probe(peer, Message::Ping(0));
+        }
+    }
+}
+
+// Announcements and state syncs, by which members find each other and complete their member lists.
+
+impl Membership {
+    /// Announces this node to a few random known or former members.
+    fn announce(&mut self, now: Duration) {
+        let mut who: Vec<Peer> = self.foca.iter_membership_state().map(|m| *m.id()).collect();
+        who.extend(self.seeds.iter().map(|addr| Peer::unknown_at(*addr)));
+        let me = self.me();
+        who.retain(|peer| peer.addr != me.addr && peer.id != me.id);
+        for _ in 0..timing::MAX_ANNOUNCED.min(who.len()) {
+            let to = who.swap_remove(self.below(who.len()));
+            // Announcements are repeated on every tick until a member responds.
+            let _ = self.call_foca(now, |foca, effects| foca.announce(to, effects));
+        }
+    }
+
+    /// Announces this node to a known address that no live member has. After a full restart, the cell may be
+    /// split into groups that do not know each other.
+    fn announce_to_partition(&mut self, now: Duration) {
+        let taken = |addr| addr == self.me().addr || self.alive.values().any(|peer| peer.addr == addr);
+        let free: Vec<SocketAddr> = self.seeds.iter().copied().filter(|addr| !taken(*addr)).collect();
+        if !free.is_empty() {
+            let to = Peer::unknown_at(free[self.below(free.len())]);
+            // A failed announcement is retried at a later partition check.
+            let _ = self.call_foca(now, |foca, effects| foca.announce(to, effects));
+        }
+    }
+
+    fn sync_state(&mut self, now: Duration) {
+        if self.alive.is_empty() {
+            return;
+        }
+        let nth = self.below(self.alive.len());
+        self.out.extend(self.alive.values().nth(nth).map(|with| Output::SyncState { with: *with }));
+        self.sync_at = now + timing::SYNC_INTERVAL;
+    }
+
+    /// Brings the next sync forward, because members often join in groups and gossip misses some of them.
+    fn sync_soon(&mut self, now: Duration) {
+        let soon = now + timing::MIN_SYNC_INTERVAL.mul_f64(1.0 + self.below(1000) as f64 / 1000.0);
+        self.sync_at = self.sync_at.min(soon);
+    }
+
+    /// Merges another member's list.
+    fn apply_state(&mut self, mut seen: Vec<MemberState>, now: Duration) {
+        let many = seen.len();
+        let me = self.me();
+        let before = self.digest();
+        seen.retain(|one| one.peer.known_id().is_some());
+        for one in seen.iter_mut().filter(|one| one.health == Health::Suspect && one.peer != me) {
+            // Do not adopt the suspicion. The suspect would not hear of it, and so could not refute it.
+            one.health = Health::Alive;
+        }
+        self.announce_to_survivors(&seen, now);
+        let (doubtful, members): (Vec<_>, Vec<_>) =
+            seen.into_iter().map(Member::from).partition(|update| self.is_doubtful(update, now));
+        // Do not gossip these updates, because a burst would crowd out others. The other members run their
+        // own syncs.
+        let result = self.call_foca(now, |foca, e| foca.apply_many(members.into_iter(), false, e));
+        if let Err(error) = result {
+            self.out.push(Output::InvalidMessage(InvalidMessage::State(many, error.to_string())));
+        }
+        self.verify(&doubtful, now);
+        self.detect_duplicate();
+        if self.digest() != before {
+            self.sync_soon(now);
+        }
+    }
+
+    /// Announces this node to members that are dead here but alive in `seen`. If they respond, foca tells
+    /// them to rejoin.
+    fn announce_to_survivors(&mut self, seen: &[MemberState], now: Duration) {
+        let dead = self.foca.iter_membership_state().filter(|member| member.state() == State::Down);
+        let dead: BTreeSet<Peer> = dead.map(|member| *member.id()).collect();
+        let survivors = seen.iter().filter(|one| one.health == Health::Alive && dead.contains(&one.peer));
+        for one in survivors.take(timing::MAX_CHECKS) {
+            // A failed announcement is retried after the next sync.
+            let _ = self.call_foca(now, |foca, effects| foca.announce(one.peer, effects));
+            self.sync_soon(now);
+        }
+    }
+}
+
+// Decides whether a member is dead after a failed probe, by checking it directly and through witnesses
+// (PROTOCOL suspicion). This replaces foca's fixed timeout.
+
+impl Membership {
+    /// Updates the suspicions after foca's member list may have changed.
+    fn update_suspicions(&mut self, now: Duration) {
+        let suspects = self.foca.iter_membership_state().filter(|member| member.state() == State::Suspect);
+        let suspects = suspects.map(|member| (*member.id(), member.incarnation())).collect();
+        self.suspicions.update(&suspects, |peer| self.alive.get(&peer.id) == Some(peer), now);
+    }
+
+    /// Starts checking a suspect, unless this node is already doing so.
+    fn check(&mut self, suspect: NodeId, now: Duration) {
+        if self.suspicions.open.get(&suspect).is_none_or(|one| one.check.is_some()) {
+            return;
+        }
+        let witnesses = self.choose_witnesses(suspect).into_iter().map(|peer| (peer, None)).collect();
+        if let Some(suspicion) = self.suspicions.open.get_mut(&suspect) {
+            suspicion.check = Some(Check { since: now, witnesses });
+        }
+        self.schedule(now, Due::Check { suspect, since: now });
+    }
+
+    /// Chooses random members that probe `target` on behalf of this node.
+    fn choose_witnesses(&mut self, target: NodeId) -> Vec<Peer> {
+        let mut others: Vec<Peer> = self.alive.values().filter(|peer| peer.id != target).copied().collect();
+        (0..timing::WITNESSES.min(others.len()))
+            .map(|_| others.swap_remove(self.below(others.len())))
+            .collect()
+    }
+
+    /// Runs one round of the check that began at `since`. It either declares the suspect dead or sends more
+    /// probes.
+    fn check_round(&mut self, id: NodeId, since: Duration, now: Duration) {
+        let Some(suspicion) = self.suspicions.open.get(&id) else { return };
+        let Some(check) = suspicion.check.as_ref().filter(|check| check.since == since) else { return };
+        let me = self.me();
+        let suspect = suspicion.peer;
+        let incarnation = suspicion.incarnation;
+        if now >= since + self.suspicions.timeout(me.id, id, check, now) + self.allowance(id) {
+            return self.declare(Member::new(suspect, incarnation, State::Down), now);
+        }
+        // Each message names the suspicion, so that the suspect need not wait for gossip to refute it.
+        let mut send = |to: Peer, message| {
+            let header = Header { src: me, src_incarnation: 0, dst: to, message };
+            let updates = vec![Member::new(suspect, incarnation, State::Suspect)];
+            self.out.push(Output::Datagram { to, bytes: Packet { header, updates }.encode() });
+        };
+        send(suspect, Message::Ping(0));
+        for (witness, _) in &check.witnesses {
+            send(*witness, Message::PingReq { target: suspect, probe_number: 0 });
+            // SWIM has no negative acknowledgement for a ping request. The response to this ping serves as
+            // one.
+            send(*witness, Message::Ping(0));
+        }
+        self.schedule(now + timing::CHECK_INTERVAL, Due::Check { suspect: id, since });
+    }
+
+    /// Records what a packet from a live member implies for this node and its checks.
+    fn note_packet(&mut self, packet: &Packet, now: Duration) {
+        self.probes.note_packet(packet);
+        self.suspicions.note_message(packet.header.src.id, now);
+        if let Message::ForwardedAck { origin, .. } = packet.header.message
+            && let Some(suspicion) = self.suspicions.open.get_mut(&origin.id)
+        {
+            // The suspect has responded to a witness. Its refutation will arrive by gossip.
+            suspicion.since = now;
+            suspicion.check = None;
+        }
+        let me = self.me();
+        for own in packet.updates.iter().filter(|one| *one.id() == me && one.state() == State::Suspect) {
+            if self.refuted < Some((me, own.incarnation())) {
+                self.refuted = Some((me, own.incarnation()));
+                self.suspicions.note_slow(me.id, now);
+            }
+        }
+    }
+
+    /// Returns whether an update is another member's verdict that this node must verify first. After a
+    /// partition, each side reports the other as dead.
+    fn is_doubtful(&self, update: &Member<Peer>, now: Duration) -> bool {
+        let peer = update.id();
+        update.state() == State::Down
+            && self.alive.get(&peer.id) == Some(peer)
+            && !self.suspicions.believes_dead(peer.id, self.allowance(peer.id), now)
+    }
+
+    /// Suspects and checks the members that another member reports as dead. Any beyond `MAX_CHECKS` are left
+    /// for later messages.
+    fn verify(&mut self, doubtful: &[Member<Peer>], now: Duration) {
+        for peer in doubtful.iter().map(Member::id) {
+            if self.suspicions.checks() >= timing::MAX_CHECKS {
+                return;
+            }
+            self.suspect(*peer, now);
+        }
+    }
+
+    /// Suspects and checks a member, unless it has died or restarted.
+    fn suspect(&mut self, peer: Peer, now: Duration) {
+        let known = self.foca.iter_members().find(|member| *member.id() == peer);
+        if let Some(incarnation) = known.map(Member::incarnation) {
+            self.declare(Member::new(peer, incarnation, State::Suspect), now);
+            self.check(peer.id, now);
+        }
+    }
+
+    /// Checks the suspects whose verdict or refutation has not arrived here.
+    fn check_overdue(&mut self, now: Duration) {
+        let unchecked = self.suspicions.open.values().filter(|one| one.check.is_none());
+        let overdue = unchecked.filter(|one| now >= one.since + timing::OVERDUE_AFTER).map(|one| one.peer.id);
+        let room = timing::MAX_CHECKS.saturating_sub(self.suspicions.checks());
+        for suspect in overdue.take(room).collect::<Vec<_>>() {
+            self.check(suspect, now);
+        }
+    }
+
+    /// Applies an update and gossips it.
+    fn declare(&mut self, update: Member<Peer>, now: Duration) {
+        // Only the encoding could fail.
+        let _ = self.call_foca(now, |foca, e| foca.apply_many([update].into_iter(), true, e));
+    }
+}

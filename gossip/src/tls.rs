@@ -1,36 +1,36 @@
 //! Authentication: TLS 1.3 (ring) with certificates of the cell's own authority, or with a token for clients that have
 //! no certificate yet.
 
-mod authority;
-mod clock;
 mod key;
-mod principal;
-mod recovery;
 mod removal;
 mod subject;
 mod verify;
 
-use std::{sync::Arc, time::SystemTime};
+use std::{
+    sync::{Arc, OnceLock},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
-use model::ids::CellId;
+use ledger::{Ledger, RecoveryProof};
+use model::ids::{CellId, Principal};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,
+};
 use ring::hmac;
 use rustls::{
     ClientConfig, ServerConfig,
     client::Resumption,
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
     server::{ClientHello, NoServerSessionStorage, ResolvesServerCert},
     sign::CertifiedKey,
+    time_provider::TimeProvider,
     version::TLS13,
 };
-use wire::BadPublicKey;
+use wire::{AuthorityKey, BadPublicKey, PublicKey};
 
-pub use authority::{Authority, NODE_CERTIFICATE_LIFETIME, PRINCIPAL_CERTIFICATE_LIFETIME};
-pub use clock::use_clock;
-pub(crate) use clock::{now, unix_now};
 pub use key::{Binding, Key, Verify};
-pub use principal::ClientCredentials;
-pub use recovery::is_recovered;
 pub use subject::{BadSubject, CertificateIdentity, Subject, any_server_name};
 pub(crate) use subject::{is_of_worker, key_of};
 pub(crate) use verify::Clients;
@@ -122,7 +122,7 @@ impl Credentials {
             key.map(|key| (subject::suffix(&it.cell), Arc::new(key)))
         };
         let certificates = self.all().map(certified).collect::<Result<_, _>>().map_err(tls)?;
-        let mut config = ServerConfig::builder_with_details(provider, Arc::new(clock::CertificateClock))
+        let mut config = ServerConfig::builder_with_details(provider, Arc::new(CertificateClock))
             .with_protocol_versions(&[&TLS13])
             .map_err(tls)?
             .with_client_cert_verifier(self.verifier()?)
@@ -201,7 +201,7 @@ pub(crate) fn client_config(
     let (what, protocol) =
         if own.is_some() { ("the client certificate", ALPN) } else { ("to join", ALPN_JOIN) };
     let tls = |source| TlsError::Tls { what, source };
-    let builder = ClientConfig::builder_with_details(provider(), Arc::new(clock::CertificateClock))
+    let builder = ClientConfig::builder_with_details(provider(), Arc::new(CertificateClock))
         .with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(tls)?.dangerous().with_custom_certificate_verifier(verifier);
     let mut config = match own {
@@ -221,4 +221,278 @@ fn from_pem<T: PemObject>(pem: &str, what: &'static str) -> Result<T, TlsError> 
 /// dependency enables a second provider.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
+}
+
+// Proof that a cell was recovered: a signature by the node that performed the recovery (PROTOCOL give-way).
+//
+// A node that was offline does not know the nodes that have joined since. Their certificates do not prove
+// membership, because any former voter can issue one. It does know the node that recovered the cell, though,
+// and nobody else has that node's key.
+
+/// Builds the message to sign. It begins with its purpose, so that no other signature by the node can be
+/// passed off as a proof.
+fn message(ledger: &Ledger, number: u64) -> Vec<u8> {
+    let cell = ledger.cell.as_ref().map_or("", |cell| cell.id.0.as_str());
+    format!("covey: this node has recovered the cell\0{cell}\0{number}").into_bytes()
+}
+
+impl Key {
+    /// Signs a statement that this node starts generation `number` of the ledger's cell.
+    pub fn prove_recovery(&self, ledger: &Ledger, number: u64) -> Result<RecoveryProof, TlsError> {
+        let signature = self.sign(&message(ledger, number))?;
+        Ok(RecoveryProof { number, public_key: self.public().to_string(), signature })
+    }
+}
+
+/// Whether one of the proofs shows that a full node of this ledger has begun a newer generation.
+pub fn is_recovered(ledger: &Ledger, proofs: &[RecoveryProof]) -> bool {
+    // Verify at most one signature, no matter how many an untrusted peer sends.
+    let newer = proofs.iter().filter(|proof| proof.number > ledger.cell_generation().number);
+    newer
+        .filter_map(|proof| Some((proof, proof.public_key.parse::<PublicKey>().ok()?)))
+        .find(|(_, key)| ledger.roster.get(&key.node()).is_some_and(|member| member.worker.is_none()))
+        .is_some_and(|(proof, key)| key.has_signed(&message(ledger, proof.number), &proof.signature))
+}
+
+// The time by which certificates are checked: the cell's time in an agent, and the machine's clock in a client.
+
+static CLOCK: OnceLock<fn() -> SystemTime> = OnceLock::new();
+
+/// Makes this process check certificates and joining nodes by `clock`. Later calls have no effect.
+pub fn use_clock(clock: fn() -> SystemTime) {
+    CLOCK.get_or_init(|| clock);
+}
+
+pub(crate) fn now() -> SystemTime {
+    CLOCK.get().map_or_else(SystemTime::now, |clock| clock())
+}
+
+pub(crate) fn unix_now() -> UnixTime {
+    UnixTime::since_unix_epoch(now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+#[derive(Debug)]
+struct CertificateClock;
+
+impl TimeProvider for CertificateClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(unix_now())
+    }
+}
+
+// The credentials of a principal: a user or an admin who logged in.
+
+/// A principal's certificate, the authority's certificate, and the private key.
+#[derive(Debug)]
+pub struct ClientCredentials {
+    pub principal: Principal,
+    pub cell: CellId,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
+
+impl ClientCredentials {
+    /// Parses the PEM certificates from `wire::join::NewPrincipal` and the matching private key (PKCS#8).
+    pub fn new(key: &str, certificate: &str, authority: &str) -> Result<ClientCredentials, TlsError> {
+        let key = from_pem(key, "the key")?;
+        let certificate = from_pem(certificate, "the certificate")?;
+        let authority = from_pem(authority, "the authority's certificate")?;
+        let cell = subject::cell_of(&authority)?;
+        match CertificateIdentity::read(&certificate, &cell)? {
+            CertificateIdentity::Principal(principal) => {
+                Ok(ClientCredentials { principal, cell, chain: vec![certificate, authority], key })
+            }
+            CertificateIdentity::Node(_) => Err(BadSubject::NotOfCell(cell.0).into()),
+        }
+    }
+
+    /// Returns when the certificate expires and the user must log in again.
+    pub fn expires_at(&self) -> Result<SystemTime, TlsError> {
+        verify::validity(&self.chain[0], &self.chain[1]).map(|(_, until)| until)
+    }
+
+    /// The configuration for connecting to members, by `any_server_name`.
+    pub fn client_config(&self) -> Result<ClientConfig, TlsError> {
+        member_config(&self.chain, &self.key, &self.cell)
+    }
+}
+
+// The cell's certificate authority. It issues short-lived certificates to members and principals.
+
+/// Lifetime of a node's certificate. Any voter renews it, long before it expires.
+pub const NODE_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Lifetime of a principal's certificate, after which the user must log in again. Their rights are checked
+/// against the ledger on every request.
+pub const PRINCIPAL_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
+/// Clocks differ, so certificates are valid from an hour before they were issued, plus a minute for rounding.
+const BACKDATED: Duration = Duration::from_secs(3600 + 60);
+
+/// The authority with its private key. Only voters have it.
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    /// The issuer's key, in the form used to sign things other than certificates.
+    key: Key,
+    cell: CellId,
+    certificate: String,
+}
+
+impl Authority {
+    /// Creates the key and certificate of a new cell's authority.
+    pub fn create(cell_name: &str) -> Result<AuthorityKey, TlsError> {
+        let make = |source| TlsError::Make { what: "an authority", source };
+        let key = KeyPair::generate().map_err(make)?;
+        let certificate = params(cell_name).self_signed(&key).map_err(make)?.pem();
+        Ok(AuthorityKey { version: 1, key: key.serialize_pem(), certificate })
+    }
+
+    /// Loads an authority in order to issue certificates. The cell's name is needed because it is part of the
+    /// authority's certificate.
+    ///
+    /// # Errors
+    /// Fails if the certificate does not match the key or the cell's name.
+    pub fn open(held: &AuthorityKey, cell_name: &str) -> Result<Authority, TlsError> {
+        let AuthorityKey { key, certificate, .. } = held;
+        let what = "the authority's key";
+        let signing = Key::from_pem(key)?;
+        let key = KeyPair::from_pem(key).map_err(|source| TlsError::Make { what, source })?;
+        let der = from_pem(certificate, "the authority's certificate")?;
+        let cell = subject::cell_of(&der)?;
+        let parsed = webpki::EndEntityCert::try_from(&der).map_err(|_| TlsError::OtherAuthority)?;
+        // Issued certificates contain exactly this issuer name.
+        let params = params(cell_name);
+        let again = params.self_signed(&key).map_err(|source| TlsError::Make { what, source })?;
+        let again = webpki::EndEntityCert::try_from(again.der()).map_err(|_| TlsError::OtherAuthority)?;
+        if subject::fingerprint(key.public_key_raw()) != cell || again.subject() != parsed.subject() {
+            return Err(TlsError::OtherAuthority);
+        }
+        let issuer = Issuer::new(params, key);
+        Ok(Authority { issuer, key: signing, cell, certificate: certificate.clone() })
+    }
+
+    /// The authority's certificate (PEM), which members trust.
+    pub fn certificate(&self) -> &str {
+        &self.certificate
+    }
+
+    /// The cell's id.
+    pub fn cell(&self) -> &CellId {
+        &self.cell
+    }
+
+    /// Issues a certificate (PEM) for the node with this public key, valid from an hour before `now` until
+    /// `NODE_CERTIFICATE_LIFETIME` after it. The node's id is derived from the key. The ledger must have checked that
+    /// the name is free.
+    pub fn issue(&self, public_key: &PublicKey, name: &str, now: SystemTime) -> Result<String, TlsError> {
+        let names = Subject { node: public_key.node(), name: name.to_string() }.dns_names(&self.cell);
+        let uses = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(public_key, name, names, uses, now, NODE_CERTIFICATE_LIFETIME)
+    }
+
+    /// Like [`Authority::issue`], but marks the node as a worker, so that clients and joining nodes know its
+    /// role before they send anything.
+    pub fn issue_worker(
+        &self,
+        public_key: &PublicKey,
+        name: &str,
+        now: SystemTime,
+    ) -> Result<String, TlsError> {
+        let mut names = Subject { node: public_key.node(), name: name.to_string() }.dns_names(&self.cell);
+        names.push(subject::WORKER_NAME.into());
+        let uses = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(public_key, name, names, uses, now, NODE_CERTIFICATE_LIFETIME)
+    }
+
+    /// Issues a certificate (PEM) for the holder of this key, who logged in as `principal`. Valid for
+    /// `PRINCIPAL_CERTIFICATE_LIFETIME`. It contains no rights; the ledger checks those for every request.
+    pub fn issue_principal(
+        &self,
+        public_key: &PublicKey,
+        principal: &Principal,
+        now: SystemTime,
+    ) -> Result<String, TlsError> {
+        let name = subject::principal_name(principal, &self.cell)?;
+        let uses = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(public_key, &principal.0, vec![name], uses, now, PRINCIPAL_CERTIFICATE_LIFETIME)
+    }
+
+    fn sign(
+        &self,
+        public_key: &PublicKey,
+        common_name: &str,
+        names: Vec<String>,
+        uses: Vec<ExtendedKeyUsagePurpose>,
+        now: SystemTime,
+        lifetime: Duration,
+    ) -> Result<String, TlsError> {
+        let make = |source| TlsError::Make { what: "a certificate", source };
+        let mut params = CertificateParams::new(names).map_err(make)?;
+        params.distinguished_name.push(DnType::CommonName, common_name);
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = uses;
+        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let epoch = rcgen::date_time_ymd(1970, 1, 1);
+        params.not_before = epoch + now.saturating_sub(BACKDATED);
+        params.not_after = epoch + now.saturating_add(lifetime);
+        Ok(params.signed_by(&RawKey(public_key.as_bytes()), &self.issuer).map_err(make)?.pem())
+    }
+}
+
+/// The parameters of the authority's own certificate.
+fn params(cell_name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, format!("covey cell {cell_name}"));
+    params
+}
+
+/// A public key without its private key.
+struct RawKey<'a>(&'a [u8]);
+
+impl PublicKeyData for RawKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use ledger::{Command, Entry};
+    use model::ids::CellId;
+
+    use super::*;
+
+    fn ledger(id: &str, member: &Key) -> Ledger {
+        let mut ledger = Ledger::default();
+        let create = Command::CreateCell { cell: CellId(id.into()), name: "lab".into(), generation: 1 };
+        ledger.apply(1, &Entry::new(None, 0, create));
+        ledger.apply(2, &Entry::new(None, 0, Command::Admit { node: member.node(), name: "n1".into() }));
+        ledger
+    }
+
+    #[test]
+    fn only_a_member_proves_a_newer_generation() {
+        let member = Key::generate().unwrap();
+        let stranger = Key::generate().unwrap();
+        let old = ledger("a", &member);
+        let [real, foreign] = [&member, &stranger].map(|key| key.prove_recovery(&old, 2).unwrap());
+        let shows =
+            |ledger: &Ledger, proof: &RecoveryProof| is_recovered(ledger, std::slice::from_ref(proof));
+        assert!(shows(&old, &real) && is_recovered(&old, &[foreign.clone(), real.clone()]));
+        assert!(!shows(&old, &foreign) && !is_recovered(&old, &[]));
+        assert!(!shows(&old, &RecoveryProof { public_key: real.public_key.clone(), ..foreign }), "forged");
+        assert!(!shows(&old, &RecoveryProof { number: 9, ..real.clone() }), "for another number");
+        assert!(!shows(&ledger("b", &member), &real), "for another cell");
+        let new = old.recovered(&old, 2, member.node(), &Default::default(), 0);
+        assert!(!shows(&new, &real), "used against the recovered cell");
+        let mut without = old.clone();
+        without.roster.remove(&member.node());
+        assert!(!shows(&without, &real), "by a node that was removed");
+    }
 }

@@ -12,11 +12,8 @@ mod dial;
 mod duplicate_node;
 mod error;
 mod handshakes;
-mod invitation;
 mod lean;
 mod links;
-mod mesh_routes;
-mod message;
 mod removed;
 mod round_trips;
 mod silence;
@@ -25,9 +22,9 @@ mod stream;
 mod workers;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
-    net::{SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -38,7 +35,7 @@ use model::ids::{CellId, NodeId, Principal};
 use parking_lot::Mutex;
 use quinn::{
     ClientConfig, Connection, ConnectionError, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig,
-    IdleTimeout, ServerConfig, TransportConfig, VarInt,
+    IdleTimeout, RecvStream, SendStream, ServerConfig, TokioRuntime, TransportConfig, VarInt, WriteError,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
     udp::UdpSocketState,
 };
@@ -49,6 +46,7 @@ use ring::{
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, mpsc, oneshot, watch},
+    time::{sleep, timeout},
 };
 use wire::PublicKey;
 
@@ -64,9 +62,6 @@ use round_trips::RoundTrips;
 
 pub use authorities::{OnRenewal, Renewals};
 pub use error::{BindError, ConnectError, JoinError, Refused};
-pub use invitation::{IgnoredInvitation, Invitation};
-pub use mesh_routes::MeshRoutes;
-pub use message::Call;
 pub use sole_member::{duplicate_at, join, request};
 pub use stream::{Stream, StreamKind};
 
@@ -174,7 +169,7 @@ pub struct Transport {
 
 struct Shared {
     endpoint: Endpoint,
-    mesh_listener: Mutex<mesh_routes::MeshListener>,
+    mesh_listener: Mutex<MeshListener>,
     /// The endpoint's socket, for sending invitations.
     invitations: Mutex<Option<UdpSocket>>,
     /// The runtime that serves all connections, no matter who opened them, so that a busy agent does not
@@ -227,7 +222,7 @@ impl Transport {
         // Peers must always set QUIC's fixed bit, which tells their packets from those of the mesh on the same port.
         config.grease_quic_bit(false);
         let server_config = server(me, settings())?;
-        let mesh_listener = mesh_routes::MeshListener::new(config.clone(), server_config.clone());
+        let mesh_listener = MeshListener::new(config.clone(), server_config.clone());
         let endpoint = Endpoint::new(config, Some(server_config), socket, runtime).map_err(port)?;
         let (teller, receiver) = mpsc::channel(1024);
         let shared = Shared {
@@ -453,4 +448,253 @@ fn settings() -> TransportConfig {
         .datagram_receive_buffer_size(Some(256 << 10))
         .datagram_send_buffer_size(256 << 10);
     settings
+}
+
+// Streams that carry one message in each direction, such as Raft's heartbeats.
+//
+// Each write from another thread wakes the transport's thread, which sends a packet at once. A stream's kind, its
+// message and its end would therefore take three packets. They share one if the transport's thread writes them.
+
+/// A longer message is written by its sender, who can then cancel it.
+const MAX_SHORT_BYTES: usize = 4 << 10;
+
+/// A new stream on which nothing has been sent yet.
+pub struct Call {
+    transport: Transport,
+    kind: StreamKind,
+    outgoing: SendStream,
+    incoming: RecvStream,
+}
+
+impl Call {
+    /// Sends the whole request, and returns the half of the stream that carries the response.
+    pub async fn send(self, request: &[u8], priority: i32) -> Result<RecvStream, WriteError> {
+        let mut bytes = vec![self.kind as u8];
+        bytes.extend_from_slice(request);
+        self.transport.send_last(self.outgoing, bytes, priority).await?;
+        Ok(self.incoming)
+    }
+}
+
+impl Transport {
+    /// Opens a stream to a member for a single request.
+    pub async fn call(&self, to: Peer, kind: StreamKind) -> Result<Call, ConnectError> {
+        let connection = self.connection_for_stream(to).await?;
+        let opened = connection.open_bi().await;
+        let (outgoing, incoming) =
+            opened.map_err(|source| ConnectError::Lost { to: to.to_string(), source })?;
+        Ok(Call { transport: self.clone(), kind, outgoing, incoming })
+    }
+
+    /// Sends `bytes` and ends the stream. A short message is sent in the background, so its failure shows only in
+    /// the lack of a response.
+    pub async fn send_last(
+        &self,
+        outgoing: SendStream,
+        bytes: Vec<u8>,
+        priority: i32,
+    ) -> Result<(), WriteError> {
+        if bytes.len() > MAX_SHORT_BYTES {
+            return write_last(outgoing, bytes, priority).await;
+        }
+        self.shared.runtime.spawn(write_last(outgoing, bytes, priority));
+        Ok(())
+    }
+}
+
+async fn write_last(mut outgoing: SendStream, bytes: Vec<u8>, priority: i32) -> Result<(), WriteError> {
+    outgoing.set_priority(priority)?;
+    outgoing.write_all(&bytes).await?;
+    Ok(outgoing.finish()?)
+}
+
+// The addresses of members in the mesh, which carries connections where no direct path exists.
+
+/// What the transport needs to know about the mesh.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MeshRoutes {
+    /// The mesh addresses of the members that may be dialled there.
+    pub addresses: BTreeMap<NodeId, Ipv4Addr>,
+    /// The members behind a router or firewall, whose own addresses may not work. May include this node.
+    pub closed: BTreeSet<NodeId>,
+}
+
+/// A second endpoint on the node's mesh address. It is needed if the first is bound to a single address.
+struct MeshListener {
+    config: EndpointConfig,
+    server: ServerConfig,
+    endpoint: Option<Endpoint>,
+}
+
+impl MeshListener {
+    fn new(config: EndpointConfig, server: ServerConfig) -> MeshListener {
+        MeshListener { config, server, endpoint: None }
+    }
+
+    fn set_server_config(&mut self, server: ServerConfig) {
+        if let Some(endpoint) = &self.endpoint {
+            endpoint.set_server_config(Some(server.clone()));
+        }
+        self.server = server;
+    }
+}
+
+impl Transport {
+    /// Replaces the routes. Their addresses are dialled only after [`Transport::listen_in_mesh`] has succeeded.
+    pub fn set_mesh_routes(&self, routes: MeshRoutes) {
+        self.shared.links.set_routes(routes);
+    }
+
+    /// Accepts connections at this node's mesh address, and allows dialling through the mesh.
+    ///
+    /// # Errors
+    /// Fails while the machine does not have the address. It then lacks the mesh's routes too, so packets for
+    /// other mesh addresses would leave by the default route.
+    pub fn listen_in_mesh(&self, own: Ipv4Addr) -> io::Result<()> {
+        if self.shared.links.own_mesh_address() == Some(own) {
+            return Ok(());
+        }
+        let main = self.local_addr()?;
+        if main.ip().is_unspecified() {
+            UdpSocket::bind((own, 0))?;
+        } else {
+            self.open_mesh_endpoint(SocketAddr::new(IpAddr::V4(own), main.port()))?;
+        }
+        self.shared.links.set_own_mesh_address(own);
+        Ok(())
+    }
+
+    fn open_mesh_endpoint(&self, addr: SocketAddr) -> io::Result<()> {
+        let socket = UdpSocket::bind(addr)?;
+        let _within_runtime = self.shared.runtime.enter();
+        let runtime = Arc::new(quinn::TokioRuntime);
+        let mut listener = self.shared.mesh_listener.lock();
+        let endpoint =
+            Endpoint::new(listener.config.clone(), Some(listener.server.clone()), socket, runtime)?;
+        tokio::spawn(accept::accept_on(self.clone(), endpoint.clone()));
+        if let Some(old) = listener.endpoint.replace(endpoint) {
+            old.close(VarInt::from_u32(CloseCode::Done as u32), b"the node's mesh address has changed");
+        }
+        Ok(())
+    }
+
+    fn mesh_endpoint(&self) -> Option<Endpoint> {
+        self.shared.mesh_listener.lock().endpoint.clone()
+    }
+}
+
+// Lets a machine join through a member that is behind NAT (PROTOCOL invitation).
+//
+// The member sends plain datagrams from its own port, which opens its router for packets from the new machine's
+// port. The new machine then joins as usual, from that port.
+
+/// An invitation is the text `covey-invitation CELL ADDRESS`.
+const PREFIX: &str = "covey-invitation ";
+const MAX_INVITATION_BYTES: usize = 256;
+/// How long QUIC may keep the port open to finish closing its connections.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+const RELEASE_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Transport {
+    /// Sends one invitation, which may be lost. Never blocks.
+    pub fn invite(&self, to: SocketAddr) -> io::Result<()> {
+        let text = format!("{PREFIX}{} {to}", self.cell().0);
+        let socket = self.shared.invitations.lock();
+        match socket.as_ref().ok_or(io::ErrorKind::NotConnected)?.send_to(text.as_bytes(), to) {
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Closes the file descriptor that invitations need, for a process that simulates thousands of nodes.
+    /// [`Transport::invite`] fails from then on.
+    pub fn stop_inviting(&self) {
+        *self.shared.invitations.lock() = None;
+    }
+}
+
+/// An invitation from a verified member, with the port on which it arrived.
+#[derive(Debug)]
+pub struct Invitation {
+    /// The member's address, as this machine sees it.
+    pub from: SocketAddr,
+    /// This machine's address, as the member sees it.
+    pub to: SocketAddr,
+    endpoint: Endpoint,
+    listen: SocketAddr,
+}
+
+/// Why a received invitation was not accepted.
+#[derive(Debug)]
+pub enum IgnoredInvitation {
+    OtherCell {
+        from: SocketAddr,
+    },
+    /// The sender did not prove that it is a member of the cell.
+    Unverified {
+        from: SocketAddr,
+        why: JoinError,
+    },
+}
+
+impl Invitation {
+    /// Waits on `listen` until a member of `cell` invites this machine.
+    pub async fn receive(
+        listen: SocketAddr,
+        cell: &CellId,
+        mut report: impl FnMut(IgnoredInvitation),
+    ) -> Result<Invitation, BindError> {
+        loop {
+            let received = Invitation::receive_unverified(listen, cell, &mut report).await;
+            let invitation = received.map_err(|source| BindError::Port { addr: listen, source })?;
+            match sole_member::verify_member(&invitation, cell).await {
+                Ok(()) => return Ok(invitation),
+                Err(why) => report(IgnoredInvitation::Unverified { from: invitation.from, why }),
+            }
+            invitation.release_port().await;
+        }
+    }
+
+    async fn receive_unverified(
+        listen: SocketAddr,
+        cell: &CellId,
+        report: &mut impl FnMut(IgnoredInvitation),
+    ) -> io::Result<Invitation> {
+        let socket = tokio::net::UdpSocket::bind(listen).await?;
+        let mut buffer = [0; MAX_INVITATION_BYTES];
+        loop {
+            let (length, mut from) = socket.recv_from(&mut buffer).await?;
+            from.set_ip(from.ip().to_canonical());
+            let Some((inviting_cell, to)) = parse(&buffer[..length]) else { continue };
+            if inviting_cell != cell.0 {
+                report(IgnoredInvitation::OtherCell { from });
+                continue;
+            }
+            let endpoint =
+                Endpoint::new(EndpointConfig::default(), None, socket.into_std()?, Arc::new(TokioRuntime))?;
+            return Ok(Invitation { from, to, endpoint, listen });
+        }
+    }
+
+    /// Closes the port, and waits until it can be opened again.
+    pub async fn release_port(self) {
+        let Invitation { endpoint, listen, .. } = self;
+        endpoint.close(0u32.into(), b"");
+        drop(endpoint);
+        let released = async {
+            while UdpSocket::bind(listen).is_err() {
+                sleep(RELEASE_INTERVAL).await;
+            }
+        };
+        // Whoever opens the port next reports that it is still in use.
+        let _ = timeout(RELEASE_TIMEOUT, released).await;
+    }
+}
+
+/// Returns the cell's fingerprint and the invited address.
+fn parse(datagram: &[u8]) -> Option<(&str, SocketAddr)> {
+    let (cell, to) = str::from_utf8(datagram).ok()?.strip_prefix(PREFIX)?.split_once(' ')?;
+    let to: SocketAddr = to.parse().ok()?;
+    let is_one_machine = !to.ip().is_unspecified() && !to.ip().is_multicast() && to.port() != 0;
+    is_one_machine.then_some((cell, to))
 }

@@ -10,7 +10,6 @@
 //! Shims outlive upgrades of the agent, so every document has a version. Older ones are accepted, newer ones are
 //! refused with an error that says so, and unknown fields are ignored.
 
-mod bind;
 pub(crate) mod exit_status;
 pub mod logs;
 pub mod terminals;
@@ -19,6 +18,7 @@ use std::{
     ffi::OsStr,
     fs::{self, File},
     io::{self, Write as _},
+    net::SocketAddr,
     os::unix::{
         ffi::OsStrExt as _,
         fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _},
@@ -33,7 +33,6 @@ use sys::os::if_found;
 
 use crate::cgroup::{Limits, Placement};
 
-pub use self::bind::{Bind, BindKind, NfsMount};
 pub use sys::pidfd::Process;
 
 /// The version that this build writes, and the newest that it can read.
@@ -489,3 +488,61 @@ pub(crate) fn environment(given: &[String]) -> Vec<String> {
 
 /// The search path for images that do not set `PATH`.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+// Host files, directories and devices that are mounted into a container.
+
+/// A host file, directory or device that is mounted into a container.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bind {
+    /// The path on the host.
+    pub source: PathBuf,
+    /// The path in the container.
+    pub target: PathBuf,
+    /// How the source is mounted.
+    pub kind: BindKind,
+}
+
+/// The kind of a [`Bind`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BindKind {
+    /// A directory that outlives the run, owned by the container's ids. Created when it is missing, with the content
+    /// of the image at the target.
+    Volume,
+    /// Like `Volume`, but read-only.
+    VolumeReadOnly,
+    /// A file or directory in a `Volume`. A missing volume starts empty, and a missing directory is created.
+    VolumePart {
+        /// The path in the volume. Symbolic links cannot lead out of the volume.
+        subpath: PathBuf,
+        /// Whether the mount is read-only.
+        read_only: bool,
+    },
+    /// An NFS share. The source is `SERVER:/PATH`.
+    Nfs(NfsMount),
+    /// A volume shared by several containers. Its top directory is world-writable, no matter which container
+    /// creates it.
+    Shared,
+    /// A read-only, recursive mount of a host file or directory that keeps the host's ownership. The path
+    /// must not contain symbolic links, because one could be planted after the path was checked.
+    Host,
+    /// Like `Host`, but writable. If the file system supports id mapping, the container's ids equal the
+    /// host's ids on this mount.
+    HostWritable,
+    /// Like `Host`, but for files that the agent has written or unpacked. They can be executed even if their
+    /// file system is mounted `noexec`.
+    Files,
+    /// A device. Its node is owned by the container's user.
+    Device,
+}
+
+/// How an NFS share is mounted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NfsMount {
+    /// The server's address, because the kernel does not resolve names.
+    pub server: SocketAddr,
+    /// Mount options, each `NAME` or `NAME=VALUE`.
+    pub options: Vec<String>,
+    /// Whether the mount is read-only.
+    pub read_only: bool,
+}

@@ -7,20 +7,14 @@
 
 mod apply;
 mod block_io;
-mod change;
 mod devices;
-mod exec_cgroup;
 mod group;
 mod hierarchies;
 mod memory_monitor;
 mod memory_protection;
-mod memory_usage;
 mod oom;
 mod other_nodes;
 mod parent;
-mod preemptible_limit;
-mod pressure_trigger;
-mod processes;
 pub mod stats;
 mod tree;
 mod weights;
@@ -30,28 +24,30 @@ use std::{
     fs::{self, File},
     io::{self, Write as _},
     ops::RangeInclusive,
-    os::unix::fs::FileExt as _,
+    os::{
+        fd::AsFd as _,
+        unix::fs::{FileExt as _, OpenOptionsExt as _},
+    },
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
+use nix::{
+    errno::Errno,
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+};
 use serde::{Deserialize, Serialize};
 use sys::{os::if_found, pidfd};
 
-use self::other_nodes::pids_below;
+use self::{apply::write, block_io::BLKIO, other_nodes::pids_below};
 
 pub use devices::{Device, DeviceAccess};
-pub(crate) use exec_cgroup::ExecCgroup;
 
 pub use block_io::{Disk, IoLimits};
 pub use memory_monitor::{MemoryMonitor, MemorySample};
 pub use memory_protection::MemoryProtection;
-pub use memory_usage::MemoryUsage;
 pub use oom::{KernelLog, OutOfMemory};
 pub use other_nodes::OtherNode;
-pub use preemptible_limit::PreemptibleLimit;
-pub use pressure_trigger::{PressureTrigger, TriggerEvent};
-pub use processes::{ProcessCount, machine_process_limit};
 pub use tree::{Capacity, Tree, Warning};
 
 /// The key of the v2 hierarchy in [`Placement::trees`].
@@ -441,5 +437,470 @@ pub(crate) fn reread(file: &File) -> Option<String> {
     str::from_utf8(&buffer[..length]).ok().map(String::from)
 }
 
+// Counts and limits the processes and threads of a run.
+
+/// The state of a run's `pids` controller.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProcessCount {
+    /// The number of processes and threads.
+    pub used: u64,
+    /// The current limit, if there is one.
+    pub limit: Option<u64>,
+    /// How many forks have failed at a limit.
+    pub refused: u64,
+}
+
+/// The number of processes and threads that the kernel allows on the whole machine.
+pub fn machine_process_limit() -> Option<u64> {
+    let limits =
+        ["pid_max", "threads-max"].map(|name| read_number(&Path::new("/proc/sys/kernel").join(name)));
+    limits.into_iter().flatten().min()
+}
+
+impl Placement {
+    /// Returns `None` if the run has no cgroup, or the host has no `pids` controller.
+    pub fn count_processes(&self) -> Option<ProcessCount> {
+        let (Hierarchy::V1(dir) | Hierarchy::V2(dir)) = self.controller_dir("pids")?;
+        Some(ProcessCount {
+            used: read_number(&dir.join("pids.current"))?,
+            limit: read_number(&dir.join("pids.max")),
+            refused: read_keyed(&dir.join("pids.events"), "max").unwrap_or(0),
+        })
+    }
+
+    /// Sets the maximum number of processes and threads. Those beyond it keep running.
+    pub fn limit_processes(&self, limit: u64) -> Result<(), Error> {
+        match self.controller_dir("pids") {
+            Some(Hierarchy::V1(dir) | Hierarchy::V2(dir)) => write(&dir.join("pids.max"), &limit.to_string()),
+            None => Ok(()),
+        }
+    }
+}
+
+// Wakes a thread when tasks wait for memory, without polling: a PSI trigger (`Documentation/accounting/psi.rst` in
+// the kernel).
+
+/// Fires after 50 ms of waiting within one second. Without `CAP_SYS_RESOURCE` the kernel accepts only windows of two
+/// seconds and checks them as rarely, which is too late to be useful.
+const TRIGGER_SPEC: &str = "some 50000 1000000\0";
+
+/// Fires when tasks of the node wait for memory.
+#[derive(Debug)]
+pub struct PressureTrigger(File);
+
+/// Why a wait ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TriggerEvent {
+    /// The timeout expired.
+    Timeout,
+    /// Tasks are waiting for memory.
+    Pressure,
+    /// The trigger does not work any more: its cgroup is gone.
+    Closed,
+}
+
+impl Tree {
+    /// A trigger on the node's cgroups, or else on the whole machine. `None` if the kernel refuses both.
+    pub fn pressure_trigger(&self) -> Option<PressureTrigger> {
+        let own = self.hierarchy_tree(UNIFIED).map(|tree| tree.join("memory.pressure"));
+        own.and_then(|path| open_trigger(&path)).or_else(|| open_trigger(Path::new("/proc/pressure/memory")))
+    }
+}
+
+fn open_trigger(path: &Path) -> Option<PressureTrigger> {
+    let mut file = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(path).ok()?;
+    file.write_all(TRIGGER_SPEC.as_bytes()).ok()?;
+    Some(PressureTrigger(file))
+}
+
+impl PressureTrigger {
+    /// Wait until the trigger fires, for at most `most`.
+    pub fn wait(&self, most: Duration) -> TriggerEvent {
+        let mut fds = [PollFd::new(self.0.as_fd(), PollFlags::POLLPRI)];
+        match poll(&mut fds, PollTimeout::try_from(most).unwrap_or(PollTimeout::MAX)) {
+            Ok(0) | Err(Errno::EINTR) => TriggerEvent::Timeout,
+            Ok(_) if fds[0].revents() == Some(PollFlags::POLLPRI) => TriggerEvent::Pressure,
+            Ok(_) | Err(_) => TriggerEvent::Closed,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests;
+
+// A cgroup below a run's, for a command executed in the container (`covey exec`): it separates the command and its
+// children from the container's own processes, so that they can be killed together.
+
+/// v1 hierarchies in which a new cgroup can be joined without further settings (a cpuset needs some).
+const V1_CONTROLLERS: [&str; 4] = ["pids", "freezer", "memory", "cpu"];
+/// A parent has usually reaped a killed child after this time.
+const REAP_TIME: Duration = Duration::from_millis(10);
+
+/// The cgroup of an executed command. Dropping it kills its processes and removes it.
+///
+/// It exists in only one hierarchy. In the others, the command is in the run's own cgroup, so the run's
+/// limits apply everywhere.
+pub(crate) struct ExecCgroup(PathBuf);
+
+impl Placement {
+    /// Creates the cgroup `name` below the run's cgroup. The returned files let a process join it, along with
+    /// the run's own cgroups in the other hierarchies.
+    pub(crate) fn create_exec_cgroup(&self, name: &str) -> Result<(Option<ExecCgroup>, CgroupProcs), Error> {
+        let mut dirs = self.dirs();
+        let mut cgroup = None;
+        if let Some(run) = [UNIFIED].iter().chain(&V1_CONTROLLERS).find_map(|key| self.dir(key)) {
+            let dir = run.join(name);
+            // Not `create_dir_all`: if the container has just ended, its cgroup must not be created again.
+            fs::create_dir(&dir).map_err(Error::io("make", &dir))?;
+            dirs.remove(&run);
+            dirs.insert(dir.clone());
+            cgroup = Some(ExecCgroup(dir));
+        }
+        Ok((cgroup, CgroupProcs::open(&dirs, "cgroup.procs")?))
+    }
+}
+
+impl ExecCgroup {
+    /// Kills the cgroup's processes until none is left or [`KILL_TIMEOUT`] expires.
+    pub(crate) fn kill(&self) {
+        let at_once = |_: &mut _| _ = fs::write(self.0.join("cgroup.kill"), "1");
+        let pause = Duration::from_millis(1);
+        kill_in_rounds(|| pids_in(&self.0), KILL_TIMEOUT, pause..=pause, at_once);
+    }
+
+    /// Like `kill`, but only kills a process after it has reaped its children.
+    pub(crate) fn kill_children_first(&self, patience: Duration) {
+        let without_parents = |pids: &mut BTreeSet<i32>| pids.retain(|pid| !has_children(*pid));
+        kill_in_rounds(|| pids_in(&self.0), patience, REAP_TIME..=REAP_TIME, without_parents);
+    }
+}
+
+impl Drop for ExecCgroup {
+    fn drop(&mut self) {
+        self.kill();
+        // If this fails, the cgroup is removed together with the run's.
+        let _ = remove_tree(&self.0);
+    }
+}
+
+/// Whether the process has children, including zombies (proc_tid_children(5)). Always false on a kernel
+/// without `CONFIG_PROC_CHILDREN`.
+fn has_children(pid: i32) -> bool {
+    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.any(|thread| fs::read(thread.path().join("children")).is_ok_and(|pids| !pids.is_empty()))
+}
+
+// Changing the limits of a running container.
+
+impl Placement {
+    /// Changes the limits from `from` to `to`, and rolls back if any of them cannot be set. Memory is
+    /// reclaimed as far as possible, but nothing is killed to fit a lower limit.
+    ///
+    /// # Errors
+    /// Fails with [`Error::MemoryInUse`] if too little memory can be reclaimed, or with the system's error.
+    pub fn change_limits(&self, from: &Limits, to: &Limits) -> Result<(), Error> {
+        self.create()?;
+        self.join_new_cgroups()?;
+        let Err(error) = self.apply(to) else { return Ok(()) };
+        // Roll back. The old limits were in force until now, so they fit.
+        let _ = self.apply(from);
+        let Error::MemoryTooSmall { limit, .. } = error else { return Err(error) };
+        Err(Error::MemoryInUse { limit, used: self.memory_in_use().unwrap_or(limit) })
+    }
+
+    /// Set a CPU quota below the run's limit, or restore the limit. `None` removes the quota. The weight does not change.
+    pub fn throttle_cpu(&self, cpu_milli: Option<u64>) -> Result<(), Error> {
+        self.controller_dir("cpu").map_or(Ok(()), |hierarchy| apply::set_cpu_quota(&hierarchy, cpu_milli))
+    }
+
+    /// Adapts the CPU weight and the protection from reclaim to a new request. The limits do not change.
+    pub fn change_request(&self, cpu_milli: u64, memory_bytes: u64) -> Result<(), Error> {
+        if let Some(memory) = self.controller_dir("memory").filter(|_| self.band.is_prod()) {
+            apply::set_memory_low(&memory, Some(memory_bytes))?;
+        }
+        let Some(cpu) = self.controller_dir("cpu") else { return Ok(()) };
+        let (Hierarchy::V1(dir) | Hierarchy::V2(dir)) = &cpu;
+        if read_number(&dir.join("cpu.idle")) == Some(1) {
+            return Ok(());
+        }
+        apply::set_cpu_weight(matches!(cpu, Hierarchy::V2(_)), dir, cpu_milli / 10)
+    }
+
+    /// Sets the OOM score adjustment of the run's processes.
+    pub fn change_oom_score(&self, score: i32) {
+        for pid in self.processes() {
+            // The process may have exited.
+            let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string());
+        }
+    }
+
+    fn memory_in_use(&self) -> Option<u64> {
+        match self.controller_dir("memory")? {
+            Hierarchy::V1(dir) => read_number(&dir.join("memory.usage_in_bytes")),
+            Hierarchy::V2(dir) => read_number(&dir.join("memory.current")),
+        }
+    }
+
+    /// Moves all processes into the block IO cgroup, which may have been created after they started.
+    fn join_new_cgroups(&self) -> Result<(), Error> {
+        let Some(dir) = self.dir(BLKIO) else { return Ok(()) };
+        let procs = dir.join("cgroup.procs");
+        // A child starts in its parent's cgroup, so repeat to catch children that were forked before their
+        // parent was moved.
+        for _ in 0..100 {
+            let here = pids_in(&dir);
+            let outside = &self.processes() - &here;
+            if outside.is_empty() {
+                break;
+            }
+            for pid in outside {
+                match write(&procs, &pid.to_string()) {
+                    // The process has exited.
+                    Err(_) if fs::metadata(format!("/proc/{pid}")).is_err() => {}
+                    moved => moved?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+// Divides the memory of a cgroup into what its programs need and what the kernel can reclaim.
+
+/// The memory of a cgroup and its descendants. All amounts are in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryUsage {
+    total: u64,
+    anonymous: u64,
+    inactive_files: u64,
+    /// The page cache, without shared memory and tmpfs.
+    files: u64,
+    mapped_files: u64,
+    /// Cached inodes and directory entries. Only cgroup v2 reports them.
+    kernel_cache: u64,
+}
+
+impl MemoryUsage {
+    /// Parses `memory.stat` of either cgroup version. Cache that the file does not report counts as used.
+    fn parse(total: u64, stat: &str) -> MemoryUsage {
+        // On v1, the totals that include descendants follow the cgroup's own values.
+        let totals = stat.find("total_").map(|start| &stat[start..]);
+        let get = |v1: &str, v2: &str| match totals {
+            Some(totals) => field(totals, v1).unwrap_or(0),
+            None => field(stat, v2).unwrap_or(0),
+        };
+        let shared = get("total_shmem", "shmem");
+        let inactive_files = get("total_inactive_file", "inactive_file");
+        MemoryUsage {
+            total,
+            anonymous: get("total_rss", "anon").saturating_add(shared),
+            inactive_files,
+            files: get("total_active_file", "active_file").saturating_add(inactive_files),
+            // The kernel includes mapped shared memory, such as the buffers of a database.
+            mapped_files: get("total_mapped_file", "file_mapped").saturating_sub(shared),
+            kernel_cache: if totals.is_some() { 0 } else { field(stat, "slab_reclaimable").unwrap_or(0) },
+        }
+    }
+
+    /// Heaps, stacks, shared memory and tmpfs.
+    pub fn anonymous(self) -> u64 {
+        self.anonymous
+    }
+
+    /// The usage without cache, except for mapped files. An automatic request follows this amount.
+    pub fn without_cache(self) -> u64 {
+        self.without(self.unmapped_files())
+    }
+
+    /// The memory that other tasks should not take. Of the page cache, only mapped files in active use count.
+    pub fn occupied(self) -> u64 {
+        self.without(self.unmapped_files().max(self.inactive_files))
+    }
+
+    /// The page cache in active use that [`MemoryUsage::occupied`] leaves out.
+    pub fn active_cache(self) -> u64 {
+        self.unmapped_files().saturating_sub(self.inactive_files)
+    }
+
+    /// The memory that only a kill can release.
+    pub fn unreclaimable(self) -> u64 {
+        self.without(self.files)
+    }
+
+    fn unmapped_files(self) -> u64 {
+        self.files.saturating_sub(self.mapped_files)
+    }
+
+    fn without(self, files: u64) -> u64 {
+        self.total.saturating_sub(files).saturating_sub(self.kernel_cache)
+    }
+}
+
+impl Placement {
+    /// Reads the run's memory usage. Returns `None` without a memory controller, and once the cgroups are removed.
+    pub fn memory_usage(&self) -> Option<MemoryUsage> {
+        let usage_file = match self.dir("memory") {
+            Some(dir) => dir.join("memory.usage_in_bytes"),
+            None => self.dir(UNIFIED)?.join("memory.current"),
+        };
+        // Cache that is added or deleted between the reads must not look like a peak, which would be requested for a week.
+        let before = read_number(&usage_file)?;
+        let stat = read_record(&usage_file.with_file_name("memory.stat")).unwrap_or_default();
+        Some(MemoryUsage::parse(before.min(read_number(&usage_file)?), &stat))
+    }
+}
+
+// The combined memory limit of the batch and free bands, which is continuously adjusted to what production
+// leaves unused.
+//
+// On v2, `memory.high` throttles a task at this limit until the agent has evicted one. On v1 the limit is hard, and the
+// kernel kills a preemptible task there, so the agent must evict earlier. Disabling the OOM killer is no alternative: only
+// page faults would wait, while system calls such as `read` and `write` would fail with EFAULT or ENOMEM.
+//
+// The two bands also have a fixed limit on their number of processes.
+
+/// The granularity of the limit.
+const STEP_BYTES: u64 = 1 << 20;
+/// A limit is only raised if the increase exceeds the limit divided by this number, because free memory
+/// fluctuates constantly.
+const MIN_RAISE_DIVISOR: u64 = 256;
+/// Maximum amount to reclaim in one step, which takes milliseconds. The kernel drops excess page cache
+/// synchronously while a new limit is written.
+const MAX_RECLAIM_BYTES: u64 = 32 << 20;
+
+/// Sets the memory limit of the preemptible bands.
+#[derive(Debug)]
+pub struct PreemptibleLimit {
+    file: &'static str,
+    usage: &'static str,
+    /// The directory and current limit for both bands together, and for the free band alone.
+    limits: [(PathBuf, Option<u64>); 2],
+}
+
+impl Tree {
+    /// Reserves half of the kernel's process limit for production and the node itself, and a quarter for
+    /// batch.
+    ///
+    /// Jobs choose their own process limits, and any user may run as many free tasks as fit. A node that
+    /// cannot fork would not even be able to stop them.
+    fn limit_preemptible_processes(&self) -> Result<(), Error> {
+        let tree = self.hierarchy_tree("pids").or_else(|| self.hierarchy_tree(UNIFIED));
+        let Some(tree) = tree.filter(|_| self.enforces("pids")) else { return Ok(()) };
+        let Some(all) = machine_process_limit() else { return Ok(()) };
+        write(&tree.join(PREEMPTIBLE).join("pids.max"), &(all / 2).to_string())?;
+        write(&Band::Free.dir(&tree).join("pids.max"), &(all / 4).to_string())
+    }
+
+    /// The limit of batch and free; `None` without a memory controller.
+    pub fn preemptible_limit(&self) -> Result<Option<PreemptibleLimit>, Error> {
+        let (tree, file, usage) = match (self.hierarchy_tree("memory"), self.hierarchy_tree(UNIFIED)) {
+            (Some(tree), _) => (tree, "memory.limit_in_bytes", "memory.usage_in_bytes"),
+            (None, Some(tree)) if tree.join(PREEMPTIBLE).join("memory.high").exists() => {
+                (tree, "memory.high", "memory.current")
+            }
+            _ => return Ok(None),
+        };
+        let places = [tree.join(PREEMPTIBLE), Band::Free.dir(&tree)];
+        if file == "memory.limit_in_bytes" {
+            for dir in &places {
+                // The cgroup may have inherited a disabled OOM killer, or kept one from an older agent.
+                write(&dir.join("memory.oom_control"), "0")?;
+            }
+        }
+        Ok(Some(PreemptibleLimit { file, usage, limits: places.map(|dir| (dir, None)) }))
+    }
+}
+
+impl PreemptibleLimit {
+    /// Whether the kernel kills at this limit instead of throttling.
+    pub fn is_hard(&self) -> bool {
+        self.file == "memory.limit_in_bytes"
+    }
+
+    /// Set the limits of both bands together and of the free band. Nothing is reclaimed but page cache: a limit below
+    /// the usage leaves the old one in force, and is tried again by the next call.
+    pub fn set(&mut self, both: u64, free_band: u64) -> Result<(), Error> {
+        for ((dir, now), bytes) in self.limits.iter_mut().zip([both, free_band]) {
+            let mut bytes = bytes & !(STEP_BYTES - 1);
+            if now.is_some_and(|now| (now..=now.saturating_add(now / MIN_RAISE_DIVISOR)).contains(&bytes)) {
+                continue;
+            }
+            if now.is_none_or(|now| bytes < now) {
+                bytes = bytes
+                    .max(read_number(&dir.join(self.usage)).unwrap_or(0).saturating_sub(MAX_RECLAIM_BYTES));
+            }
+            match write(&dir.join(self.file), &bytes.to_string()) {
+                Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::ResourceBusy => continue,
+                done => done?,
+            }
+            *now = Some(bytes);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod pressure_trigger_tests {
+    #![allow(clippy::unwrap_used)]
+    use std::net::{TcpListener, TcpStream};
+    use std::os::fd::{AsRawFd as _, OwnedFd};
+
+    use super::*;
+
+    #[test]
+    fn the_trigger_fires_or_reports_its_end() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let other = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let alarm = PressureTrigger(File::from(OwnedFd::from(listener.accept().unwrap().0)));
+        assert_eq!(alarm.wait(Duration::ZERO), TriggerEvent::Timeout);
+        // Out-of-band data is reported by the same event.
+        // SAFETY: one byte that is there.
+        let sent = unsafe { libc::send(other.as_raw_fd(), b"!".as_ptr().cast(), 1, libc::MSG_OOB) };
+        assert_eq!((sent, alarm.wait(Duration::from_secs(60))), (1, TriggerEvent::Pressure));
+
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        assert_eq!(
+            PressureTrigger(File::from(OwnedFd::from(writer))).wait(Duration::from_secs(60)),
+            TriggerEvent::Closed
+        );
+    }
+
+    #[test]
+    fn files_without_psi_give_no_trigger() {
+        assert!(open_trigger(Path::new("/nowhere")).is_none());
+        assert!(open_trigger(Path::new("/proc/version")).is_none());
+    }
+}
+
+#[cfg(test)]
+mod exec_cgroup_tests {
+    #![allow(clippy::unwrap_used)]
+
+    #[test]
+    fn a_cgroup_that_never_got_a_command_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(super::ExecCgroup(dir.path().into()));
+        assert!(!dir.path().exists());
+    }
+}
+
+#[cfg(test)]
+mod memory_usage_tests {
+    use super::*;
+
+    #[test]
+    fn mapped_files_and_shared_memory_count_but_active_cache_does_not() {
+        let v1 = "shmem 0\nactive_file 0\ntotal_rss 100\ntotal_shmem 50\ntotal_mapped_file 80\n\
+                  total_inactive_file 200\ntotal_active_file 640\n";
+        let v2 =
+            "anon 100\nshmem 50\nfile_mapped 80\ninactive_file 200\nactive_file 640\nslab_reclaimable 7\n";
+        for usage in [MemoryUsage::parse(1000, v1), MemoryUsage::parse(1007, v2)] {
+            assert_eq!(usage.anonymous(), 150);
+            assert_eq!(usage.unreclaimable(), 160);
+            assert_eq!(usage.without_cache(), 190);
+            assert_eq!(usage.occupied(), 190);
+            assert_eq!(usage.active_cache(), 610);
+        }
+    }
+}

@@ -5,33 +5,37 @@
 //! when the container has started or failed, and [`remove`], which may wait for processes to end.
 
 pub mod accepts_signal;
-mod fork_server;
 pub(crate) mod sealed;
-mod shim_process;
 
 use std::{
-    fs::File,
-    io,
-    os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
-    path::Path,
+    fs::{self, File},
+    io::{self, PipeReader},
+    os::{
+        fd::{AsFd as _, AsRawFd as _, OwnedFd},
+        unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    },
+    path::{Path, PathBuf},
+    process::{Child, Stdio},
 };
 
 use nix::{
+    errno::Errno,
     fcntl::{FcntlArg, fcntl},
     poll::{PollFd, PollFlags, poll},
 };
+use parking_lot::Mutex;
 use sys::{os::if_found, pidfd};
 
+use self::sealed::SealedBinary;
 use crate::{
     bundle::{self, Announcement, Bundle, ExitRecord, Process, State},
-    cgroup,
+    cgroup::{self, Placement, Tree},
+    packet,
 };
 
 pub use crate::delete_tree::{delete as delete_tree, empty as empty_tree};
 
 pub use accepts_signal::accepts_signal;
-pub use fork_server::ForkServer;
-pub use shim_process::{BundleLocation, ShimProcess, identify_shim, under_root};
 
 /// A container could not be started, signalled or removed.
 #[derive(Debug, thiserror::Error)]
@@ -157,4 +161,167 @@ pub fn stop(bundle: &Bundle) -> Result<(), Error> {
         cgroup.remove()?;
     }
     Ok(())
+}
+
+// Identifies shims by their pid, and finds their bundles. For containers of other agents on this host.
+//
+// A shim keeps the lock file of its bundle open as long as it lives, and `/proc/PID/fd` shows the file's present
+// path and whether it was deleted. Other agents may have other mounts, so these paths are resolved below the shim's
+// own root directory.
+
+/// The role of a process in the shims' cgroup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ShimProcess {
+    /// The fork server; it lives as long as its agent.
+    ForkServer,
+    /// A waiter, with the bundle of its container.
+    Waiter(BundleLocation),
+    /// The process has just exited, or its bundle is not accessible.
+    Unknown,
+}
+
+/// The location of a bundle, as its shim sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BundleLocation {
+    /// The shim's root directory (`/proc/PID/root`).
+    pub root: PathBuf,
+    /// The path of the bundle directory below that root.
+    pub bundle: PathBuf,
+    /// Whether the bundle was deleted.
+    pub deleted: bool,
+}
+
+/// The role of process `pid`, which must be in a cgroup of shims.
+pub fn identify_shim(pid: i32) -> ShimProcess {
+    let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    match arguments.split(|byte| *byte == 0).nth(2) {
+        Some(b"--serve") => ShimProcess::ForkServer,
+        Some(flag) if flag == waiter::WAIT_FLAG.to_bytes() => {
+            locate_bundle(pid).map_or(ShimProcess::Unknown, ShimProcess::Waiter)
+        }
+        // A fork of the server that has not executed the waiter yet.
+        _ => ShimProcess::Unknown,
+    }
+}
+
+fn locate_bundle(pid: i32) -> Option<BundleLocation> {
+    let root = PathBuf::from(format!("/proc/{pid}/root"));
+    fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().find_map(|fd| {
+        let shown = fs::read_link(fd.path()).ok()?;
+        let shown = shown.to_str()?;
+        let lock = Path::new(shown.strip_suffix(" (deleted)").unwrap_or(shown));
+        let bundle = lock.parent().filter(|_| lock.is_absolute() && lock.ends_with("lock"))?;
+        let open = fs::metadata(fd.path()).ok()?;
+        let deleted = open.nlink() == 0;
+        // If the path resolves to a different file, the bundle was unmounted or mounted over, and its
+        // location is unknown.
+        let is_open = |file: fs::Metadata| (file.dev(), file.ino()) == (open.dev(), open.ino());
+        let is_known = deleted || fs::metadata(under_root(&root, lock)).is_ok_and(is_open);
+        is_known.then(|| BundleLocation { root: root.clone(), bundle: bundle.into(), deleted })
+    })
+}
+
+/// The absolute path `path` below another root directory.
+pub fn under_root(root: &Path, path: &Path) -> PathBuf {
+    root.join(path.strip_prefix("/").unwrap_or(path))
+}
+
+// The agent's side of the fork server, which starts the shims (see [`crate::shim`]).
+
+/// Starts shims through a process that was executed in advance. Dropping this ends that process; shims keep running.
+#[derive(Debug)]
+pub struct ForkServer {
+    /// Kept open, because the path may hold another version by the time that the server is restarted.
+    binary: SealedBinary,
+    cgroups: Vec<PathBuf>,
+    running: Mutex<Option<Running>>,
+}
+
+#[derive(Debug)]
+struct Running {
+    child: Child,
+    /// The request socket. Closing it makes the server exit.
+    socket: Option<OwnedFd>,
+}
+
+impl ForkServer {
+    /// Execute `exe`, a covey binary, so that it is ready for the first container. Its shims run in the cgroups that
+    /// `tree` has for them.
+    pub fn start(exe: &Path, tree: &Tree) -> Result<ForkServer, Error> {
+        let binary = SealedBinary::open(exe).map_err(|source| start_error(exe, source))?;
+        let cgroups = tree.shim_cgroups();
+        let server = ForkServer { binary, cgroups, running: Mutex::default() };
+        let running = server.execute().map_err(|source| server.failed(source))?;
+        *server.running.lock() = Some(running);
+        Ok(server)
+    }
+
+    /// Restarts the server if it has died. Call this regularly, so that starting a container does not have to
+    /// wait for the restart.
+    pub fn ensure_running(&self) -> Result<(), Error> {
+        let mut running = self.running.lock();
+        let has_died = running.as_mut().is_some_and(|server| !matches!(server.child.try_wait(), Ok(None)));
+        if has_died {
+            *running = Some(self.execute().map_err(|source| self.failed(source))?);
+        }
+        Ok(())
+    }
+
+    /// Stops the server until the next container is started. It first handles the requests that it has received.
+    pub fn stop(&self) {
+        *self.running.lock() = None;
+    }
+
+    /// Start a shim for the bundle in `dir`, and create its cgroups. Returns the announcement pipe: it delivers one
+    /// line, then the end of the file (see [`parse_announcement`]). Blocking; an async runtime may poll the
+    /// descriptor.
+    pub fn spawn(&self, dir: &Path, cgroup: &Placement) -> Result<PipeReader, Error> {
+        // The builder starts in the run's cgroup.
+        cgroup.create()?;
+        let failed = |source| self.failed(source);
+        let (announcement, channel) = io::pipe().map_err(failed)?;
+        let mut running = self.running.lock();
+        // Try the running server first, then a new one.
+        let asked = running.as_ref().is_some_and(|server| server.request(dir, channel.as_raw_fd()).is_ok());
+        if !asked {
+            // Dropping the old server waits for it to exit.
+            *running = None;
+            let server = running.insert(self.execute().map_err(failed)?);
+            server.request(dir, channel.as_raw_fd()).map_err(failed)?;
+        }
+        Ok(announcement)
+    }
+
+    /// The server gets an empty environment and `/dev/null` as stdout and stderr. It leaves the agent's session,
+    /// working directory and cgroups by itself.
+    fn execute(&self) -> io::Result<Running> {
+        let (ours, theirs) = packet::socket_pair()?;
+        let mut command = self.binary.command();
+        command.args(["shim", "--serve"]).args(&self.cgroups).env_clear();
+        command.stdin(theirs).stdout(Stdio::null()).stderr(Stdio::null());
+        Ok(Running { child: command.spawn()?, socket: Some(ours) })
+    }
+
+    fn failed(&self, source: io::Error) -> Error {
+        start_error(&self.binary.path, source)
+    }
+}
+
+fn start_error(exe: &Path, source: io::Error) -> Error {
+    Error::Io { step: format!("start a shim with {}", exe.display()), source }
+}
+
+impl Running {
+    fn request(&self, bundle: &Path, channel: i32) -> io::Result<()> {
+        let Some(socket) = &self.socket else { return Err(Errno::EPIPE.into()) };
+        packet::send(socket, bundle.as_os_str().as_bytes(), &[channel])
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        drop(self.socket.take());
+        // The wait only reaps the server, and its exit status does not matter.
+        let _ = self.child.wait();
+    }
 }

@@ -7,29 +7,35 @@
 
 mod console;
 mod credentials;
-mod hold;
 mod hooks;
 
-use std::ffi::{CString, OsString};
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::path::Path;
-use std::process::{self, Command, ExitCode};
-use std::time::{Duration, Instant};
-use std::{collections::BTreeMap, io};
+use std::{
+    collections::BTreeMap,
+    ffi::{CString, OsString},
+    io,
+    os::unix::process::{CommandExt as _, ExitStatusExt as _},
+    path::Path,
+    process::{self, Command, ExitCode},
+    thread::sleep,
+    time::{Duration, Instant},
+};
 
-use nix::sys::prctl;
-use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
+use nix::{
+    errno::Errno,
+    sys::{
+        prctl,
+        signal::{SigSet, SigmaskHow, Signal, kill, sigprocmask},
+    },
+    unistd::Pid,
+};
 use serde::{Deserialize, Serialize};
 use sys::os::Context as _;
 
-use self::console::OpenConsole;
-use self::hooks::HookRunner;
-use crate::bundle;
-use crate::bundle::exit_status::ExitStatus;
+use self::{console::OpenConsole, hooks::HookRunner};
+use crate::bundle::{self, exit_status::ExitStatus};
 
 pub use self::console::Console;
 pub use self::credentials::Credentials;
-pub use self::hold::HOLD;
 pub use self::hooks::{HookList, Hooks, PostStartOutcome};
 
 /// The supervisor's path in the container, which is also its first argument.
@@ -143,7 +149,7 @@ impl NamedProcess {
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     let last = args.last();
     if last.as_ref().is_some_and(|arg| arg == HOLD) {
-        return hold::hold();
+        return hold();
     }
     let given: Option<Processes> = last.and_then(|arg| serde_json::from_str(arg.to_str()?).ok());
     let Some(processes) = given else {
@@ -461,6 +467,27 @@ fn signal(pid: i32, number: i32) {
     // SAFETY: `kill` takes no pointers. Its result is ignored, because a process that has exited needs no
     // signal.
     unsafe { libc::kill(pid, number) };
+}
+
+// A placeholder that keeps a container running while a client executes a command in it, as `covey run -it` does.
+
+/// The argument that selects the placeholder instead of the supervisor.
+pub const HOLD: &str = "hold";
+
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns when no command has run for `IDLE_TIMEOUT`, so that the container ends even if its client was killed.
+fn hold() -> ExitCode {
+    let mut last_used = Instant::now();
+    while last_used.elapsed() < IDLE_TIMEOUT {
+        sleep(CHECK_INTERVAL);
+        // This sends no signal. It only checks for processes other than process 1 and the caller.
+        if kill(Pid::from_raw(-1), None::<Signal>) != Err(Errno::ESRCH) {
+            last_used = Instant::now();
+        }
+    }
+    ExitCode::SUCCESS
 }
 
 #[cfg(test)]

@@ -1,34 +1,32 @@
 //! The desired state, read from the ledger. The placer compares it with the nodes' reports.
 
-mod after;
-mod changes;
-mod finished;
-mod indexes;
 mod mirrors;
-mod sizing;
-mod system;
 pub(crate) mod variants;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 
-use ledger::{Freeze, JobRecord, Ledger, Recoveries, Update, UpdateState, Volumes};
+use ledger::{
+    FinishedRun, Freeze, JobRecord, Ledger, NodeUse, PredecessorEnd, Recoveries, Update, UpdateState,
+    VersionRecord, Volumes,
+};
 use model::{
-    change::Change,
+    change::{Change, required_change},
     error::Refusal,
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
     image::is_same_value,
-    job::DocumentError,
     job::{
-        Job, Kind, Template,
+        DocumentError, Job, Kind, Template,
+        container::SharedNamespace,
+        timing::AfterFailure,
         update::{ProxyGate, Stage},
     },
+    resources::Resources,
     task::{Report, TaskSpec},
 };
-
-use self::changes::changes;
 
 pub use self::mirrors::{MirrorIndex, Mirrored};
 
@@ -506,4 +504,291 @@ impl DesiredJob {
 
 fn change_of(changes: &Changes, version: Version, index: u32) -> Change {
     changes.get(&version).map_or(Change::Restart, |c| c.indexes.get(&index).copied().unwrap_or(c.default))
+}
+
+// The automatic request with which a task is placed.
+
+impl DesiredJob {
+    /// Returns what a new task with this index requests. The result is empty if the document cannot be read.
+    pub fn request(&self, index: u32) -> Resources {
+        let Ok(job) = self.job_of(index) else { return Resources::default() };
+        let task = job.template(index);
+        let mut request = task.request.clone();
+        // The task of a system job has no choice of node, so it starts small and takes the room that it finds.
+        if let Some(measured) = self.record.measured.filter(|_| job.alloc.is_none() && !self.is_system()) {
+            // Production is promised its request, so it gets no more than its quota. Lower bands are packed by their use.
+            let size = if job.band.is_prod() { measured.request } else { measured.recommended.size };
+            task.automatic.resize(&mut request, size);
+        }
+        request
+    }
+
+    /// Gives the specification of a new task what is known about its job.
+    fn size(&self, index: u32, spec: &mut TaskSpec) {
+        if spec.alloc.is_none() && !spec.sizing.automatic.is_empty() {
+            spec.request = self.request(index);
+            spec.sizing.recommended = self.record.measured.map(|measured| measured.recommended);
+        }
+    }
+}
+
+// The indexes of a system job: each belongs to one node.
+
+impl DesiredJob {
+    /// Whether this is a system job with a readable document.
+    pub fn is_system(&self) -> bool {
+        self.job.as_deref().is_ok_and(|job| job.kind == Kind::System)
+    }
+
+    /// Returns the only node on which the index may run, or `None` if this is not a system job.
+    pub fn node_of(&self, index: u32) -> Option<NodeId> {
+        self.record.nodes.list.get(index as usize).map(|(id, _)| *id)
+    }
+
+    fn verdict_on_node(&self, index: u32) -> Verdict {
+        match self.record.nodes.list.get(index as usize) {
+            None | Some((_, NodeUse::Unused)) => {
+                Verdict::Unwanted("its node is drained, or does not fit the job")
+            }
+            _ if self.record.stopped_indexes.contains(&index) => {
+                Verdict::Unwanted("it was stopped by a user")
+            }
+            Some((_, NodeUse::Suspended)) => Verdict::Unmanaged("its node is gone, or the job is leaving it"),
+            Some((_, NodeUse::Active)) => Verdict::Wanted,
+        }
+    }
+
+    /// Sets a system job's count to its number of active nodes, which `max_unavailable` and stages are
+    /// relative to.
+    fn with_node_count(mut self) -> DesiredJob {
+        let jobs = self.settled.iter_mut().map(|settled| &mut settled.job).chain([&mut self.job]).flatten();
+        jobs.filter(|job| job.kind == Kind::System)
+            .for_each(|job| Arc::make_mut(job).count = self.record.nodes.active());
+        self
+    }
+}
+
+// Sets of a job's indexes.
+
+impl DesiredJob {
+    /// The indexes that should run. For batch jobs: those that have not completed.
+    pub fn indexes(&self) -> impl Iterator<Item = u32> {
+        (0..self.wanted_count()).filter(|i| self.verdict(*i) == Verdict::Wanted)
+    }
+
+    /// Returns the indexes that should run, except `others`, as ranges. The cost does not depend on the job's
+    /// count.
+    pub fn indexes_without(&self, others: impl Iterator<Item = u32>) -> Vec<Range<u32>> {
+        let count = self.wanted_count();
+        let unwanted = self.record.finished.keys().chain(&self.record.stopped_indexes).copied();
+        let nodes = &self.record.nodes;
+        let unwanted = unwanted.chain((0..nodes.list.len() as u32).filter(|index| nodes.is_inactive(*index)));
+        let mut ends: Vec<u32> =
+            others.chain(unwanted).filter(|index| *index < count).chain([count]).collect();
+        ends.sort();
+        let mut start = 0;
+        let gaps = ends.into_iter().map(|end| std::mem::replace(&mut start, end + 1)..end);
+        gaps.filter(|gap| !gap.is_empty()).collect()
+    }
+
+    /// Returns the indexes in a range whose template, version or node may differ from the rest.
+    pub(crate) fn exceptions(&self, indexes: &Range<u32>) -> impl Iterator<Item = u32> {
+        let overridden =
+            self.versions().flat_map(|job| job.overrides.range(indexes.clone()).map(|(index, _)| index));
+        let released =
+            self.record.open_update().into_iter().flat_map(|update| update.released.range(indexes.clone()));
+        let pinned = indexes.start..indexes.end.min(self.record.nodes.list.len() as u32);
+        overridden.chain(released).copied().chain(pinned)
+    }
+
+    /// The job in each version that tasks may have now.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &Job> {
+        self.settled.iter().map(|settled| &settled.job).chain([&self.job]).flatten().map(|job| &**job)
+    }
+
+    fn wanted_count(&self) -> u32 {
+        let count = |job: &Job| if job.kind == Kind::System { self.record.count() } else { job.count };
+        self.job.as_deref().ok().filter(|_| !self.record.stopped).map_or(0, count)
+    }
+}
+
+// Compares the versions of a job.
+
+/// Computes the change that copies of every other version need in order to reach version `to`.
+fn changes(
+    key: &JobKey,
+    record: &JobRecord,
+    to: Version,
+    job: &Result<Arc<Job>, DocumentError>,
+    images: &BTreeMap<String, String>,
+) -> Changes {
+    let Ok(new) = job else { return Changes::new() };
+    let changed_since = |before: &VersionRecord| {
+        let old = before.job()?;
+        let differs = |index: u32| {
+            let old = old.task_spec(index, key, &before.images, 0);
+            let new = new.task_spec(index, key, images, 0);
+            match (old, new) {
+                (Ok(old), Ok(new)) => required_change(&old, &new),
+                _ => Change::Restart,
+            }
+        };
+        let named: BTreeSet<u32> = new.overrides.keys().chain(old.overrides.keys()).copied().collect();
+        // All indexes without an override are equal, so one of them stands for all.
+        let plain = (0..=u32::MAX).find(|i| !named.contains(i))?;
+        Some(Changed {
+            default: differs(plain),
+            indexes: named.into_iter().map(|i| (i, differs(i))).collect(),
+        })
+    };
+    let others = record.versions.iter().filter(|known| known.version != to);
+    others.filter_map(|before| Some((before.version, changed_since(before)?))).collect()
+}
+
+// Services whose tasks finish by exiting with 0.
+//
+// A finished task stays on its node as a record without resources, so that updates and dependencies treat it like
+// any other copy. The ledger notes the run too. If the node is lost, another node takes the record without running
+// the task.
+
+impl DesiredJob {
+    /// Whether the copy is a service's task that has finished, and no new version or requested restart makes it
+    /// run again.
+    pub fn stays_finished(&self, copy: &Report) -> bool {
+        copy.is_finished_service() && self.is_up_to_date(&run_of(copy))
+    }
+
+    /// Whether a new copy of this index must not run, because an earlier copy has finished.
+    pub fn has_finished_before(&self, index: u32) -> bool {
+        // A task with volumes leaves a lost node only for empty or restored volumes, which may lack its work.
+        let has_volumes =
+            || self.template(index).is_some_and(|task| task.container.kept_volumes().next().is_some());
+        self.record.finished_runs.get(&index).is_some_and(|run| self.is_up_to_date(run))
+            && !self.is_system()
+            && !has_volumes()
+    }
+
+    /// Returns the run of a copy that stays finished, if the ledger should note it and has not done so yet.
+    pub(crate) fn unrecorded_run(&self, copy: &Report) -> Option<FinishedRun> {
+        let run = run_of(copy);
+        let is_recorded = self.record.finished_runs.get(&run.index) == Some(&run);
+        (!is_recorded && !self.has_exited_instead_of_serving(copy)).then_some(run)
+    }
+
+    /// Whether the copy has finished although the open update replaces a server with it. For example, the new
+    /// version may only have printed its usage.
+    pub(crate) fn has_exited_instead_of_serving(&self, copy: &Report) -> bool {
+        let Some(old) = &self.settled else { return false };
+        let index = copy.key.index;
+        let shows_one_shot = |run: &FinishedRun| {
+            run.version >= old.version || change_of(&old.changes, run.version, run.index) != Change::Restart
+        };
+        self.stays_finished(copy)
+            && copy.version == self.record.version
+            && self.update_change(index) == Some(Change::Restart)
+            && old.job.as_deref().is_ok_and(|job| is_server(job, index))
+            && self.job.as_deref().is_ok_and(|job| is_server(job, index))
+            && !self.record.finished_runs.values().any(shows_one_shot)
+    }
+
+    fn is_up_to_date(&self, run: &FinishedRun) -> bool {
+        self.template(run.index).is_some_and(|task| task.container.may_finish)
+            && self.change(run.version, run.index) != Change::Restart
+            && run.restart_at >= self.restart_at(run.index)
+    }
+}
+
+fn run_of(copy: &Report) -> FinishedRun {
+    FinishedRun { index: copy.key.index, version: copy.version, restart_at: copy.restart_at }
+}
+
+/// Whether the job says that this task serves requests. The ports of a stack's task do not show that, because a
+/// migration inherits them from the image of its application.
+fn is_server(job: &Job, index: u32) -> bool {
+    let task = job.template(index);
+    let has_own_ports = task.container.stack.is_none() && !task.ports.is_empty();
+    // The ports of such a sidecar are declared by its main job.
+    let shares_ports = task.container.share.contains(&SharedNamespace::Network);
+    has_own_ports || shares_ports || task.is_checked() || !job.publish.is_empty() || !job.domain.is_empty()
+}
+
+// Finds the runs of a schedule, and resolves the names in `after`.
+
+impl Intent {
+    /// Returns the scheduled runs of a job that are in the ledger, in no particular order.
+    pub fn runs<'a>(&'a self, job: &JobKey) -> impl Iterator<Item = &'a DesiredJob> + use<'a> {
+        self.jobs.range(job.runs()).map(|(_, run)| &**run)
+    }
+
+    /// Resolves `name` in the `after` list of `waiting`. A scheduled job resolves to one of its runs, or to
+    /// `None` while that run does not exist yet.
+    ///
+    /// # Errors
+    /// Returns an explanation if the awaited job will never become ready.
+    pub(crate) fn awaited(
+        &self,
+        waiting: &DesiredJob,
+        name: &str,
+    ) -> Result<Option<&DesiredJob>, PredecessorEnd> {
+        let key = JobKey { owner: waiting.key.owner.clone(), name: name.into() };
+        let mut other =
+            &**self.jobs.get(&key).ok_or_else(|| PredecessorEnd::Removed { name: name.into() })?;
+        if other.record.schedule.is_some() && !other.record.stopped {
+            let Some(run) = self.awaited_run(waiting, other) else { return Ok(None) };
+            other = run;
+        }
+        let record = &other.record;
+        match record.is_batch() && record.all_succeeded() {
+            false if record.stopped => Err(PredecessorEnd::Stopped { name: other.key.name.clone() }),
+            false if record.is_finished() => Err(PredecessorEnd::Failed { name: other.key.name.clone() }),
+            _ => Ok(Some(other)),
+        }
+    }
+
+    /// Selects the run of `schedule` to wait for, which is normally the newest. If `waiting` is itself a run,
+    /// this is the latest run scheduled at or before its time, or else the first run.
+    fn awaited_run(&self, waiting: &DesiredJob, schedule: &DesiredJob) -> Option<&DesiredJob> {
+        let time = |job: &DesiredJob| job.record.run.as_ref().map(|run| run.time.ms);
+        let runs = || self.runs(&schedule.key);
+        match time(waiting) {
+            None => runs().max_by_key(|run| run.uid()),
+            Some(own) if schedule.next_run_ms.is_some_and(|next| next <= own) => None,
+            own => runs()
+                .filter(|run| time(run) <= own)
+                .max_by_key(|run| run.uid())
+                .or_else(|| runs().min_by_key(|run| run.uid())),
+        }
+    }
+
+    /// Returns why a queued job will never be able to start, such as `prep failed`.
+    pub fn failed_predecessor(&self, waiting: &DesiredJob) -> Option<PredecessorEnd> {
+        let job = waiting.job.as_deref().ok().filter(|_| waiting.record.queued)?;
+        job.after.iter().find_map(|name| self.awaited(waiting, name).err())
+    }
+}
+
+impl DesiredJob {
+    fn next_run(&self) -> Option<u64> {
+        let record = &self.record;
+        let state = record
+            .schedule
+            .as_ref()
+            .filter(|state| !state.paused && !record.stopped && record.count() > 0)?;
+        self.schedule()?.calendar()?.next(state.until_ms)
+    }
+
+    /// Returns the job's schedule, or `None` if it has none or its document cannot be read.
+    pub fn schedule(&self) -> Option<&model::job::timing::Schedule> {
+        self.job.as_deref().ok()?.timing.schedule.as_ref()
+    }
+
+    /// Whether the job has a schedule, or can fail because of its deadline or a job in `after`.
+    fn is_timed(&self) -> bool {
+        let can_fail = |job: &Job| match self.record.queued {
+            true => job.timing.after_failure == AfterFailure::Fail,
+            false => job.timing.deadline_ms.is_some(),
+        };
+        self.record.schedule.is_some()
+            || self.job.as_deref().is_ok_and(|job| can_fail(job) && job.count > 0) && !self.record.is_ended()
+    }
 }

@@ -5,13 +5,9 @@
 //! are tagged with that version, so they never need manual invalidation.
 
 mod labels;
-mod network;
-mod peak;
 mod reserved;
 mod row_set;
 mod score;
-mod shares;
-mod undo;
 pub(crate) mod victims;
 
 use std::{
@@ -22,15 +18,15 @@ use std::{
 use model::{
     capacity::is_reclaimable,
     ids::NodeId,
-    job::{Band, eligibility::TAINT},
-    obstacle::Infeasible,
-    resources::Resources,
+    job::{Band, Template, container::Network, eligibility::TAINT},
+    obstacle::{Infeasible, MAX_SHOWN_BYTES},
+    resources::{CPU, DISK, Resources},
     task::Report,
+    util::text::truncate,
 };
 
 use self::{
     row_set::Slot,
-    shares::{Charge, Shares},
     victims::{Holder, LEVELS},
 };
 use crate::{
@@ -42,8 +38,6 @@ pub(crate) use self::{
     labels::{Domains, Labels},
     row_set::{RowSet, bits, least, mask_of},
     score::{Scored, Scorer},
-    shares::Account,
-    undo::Undo,
     victims::EvictionCost,
 };
 
@@ -477,5 +471,244 @@ impl Table {
         }
         self.planned.insert(self.place(row));
         self.changed(row);
+    }
+}
+
+// Free capacity at a node's predicted peak: what batch and free tasks can get, minus the CPU that is only
+// idle for now (`PredictedUsage::idle_cpu`). A task that fits at the peak causes no reclaiming, so such
+// nodes are preferred.
+
+impl Table {
+    fn read_idle(&mut self, row: usize, node: &NodeView) {
+        let idle = node.allocations.predicted.as_ref().map_or(0, |usage| amount(usage.idle_cpu));
+        let cpu = self.columns.iter_mut().find(|column| column.name == CPU);
+        if let Some(cpu) = cpu.filter(|cpu| idle > 0 || !cpu.idle.is_empty()) {
+            cpu.idle.resize(self.rows.len(), 0);
+            cpu.idle[row] = idle;
+        }
+    }
+
+    /// Returns the subset of a block's `rows` on which the demand also fits at the predicted peak. It must
+    /// already fit on all of `rows` now.
+    pub(crate) fn fitting_at_peak(&self, block: usize, mut rows: u64, demand: &Demand) -> u64 {
+        let range = &self.blocks[block].rows;
+        for (at, wanted) in demand.asked() {
+            let column = &self.columns[at];
+            if rows == 0 || column.most_free[NON_PROD][block].0 < wanted {
+                return 0;
+            }
+            let free = column.free[NON_PROD][range.clone()].iter();
+            match column.idle.get(range.clone()) {
+                Some(idle) => rows &= mask_of(free.zip(idle).map(|(free, idle)| free - idle >= wanted)),
+                None if demand.side == PROD => rows &= mask_of(free.map(|free| *free >= wanted)),
+                None => {}
+            }
+        }
+        rows
+    }
+}
+
+// Rolls back what a plan has tried on the table, for example for a gang of which only a part fits.
+
+/// The earlier state of some rows.
+#[derive(Default)]
+pub(crate) struct Undo(BTreeMap<usize, SavedRow>);
+
+/// Everything that `claim`, `allocate` and `reserve` change.
+struct SavedRow {
+    /// The free amounts by column and side.
+    free: Vec<[i64; 2]>,
+    holders: Vec<Holder>,
+    host_ports: Vec<u16>,
+    reserved: Vec<i64>,
+}
+
+impl Undo {
+    /// Saves a row that is about to change, unless it has been saved already.
+    pub(crate) fn save(&mut self, table: &Table, row: usize) {
+        let free = table.columns.iter().map(|column| [column.free[NON_PROD][row], column.free[PROD][row]]);
+        self.0.entry(row).or_insert_with(|| SavedRow {
+            free: free.collect(),
+            holders: table.rows[row].holders.clone(),
+            host_ports: table.rows[row].host_ports.clone(),
+            reserved: table.rows[row].reserved.clone(),
+        });
+    }
+
+    pub(crate) fn roll_back(self, table: &mut Table) {
+        for (row, saved) in self.0 {
+            for (column, free) in table.columns.iter_mut().zip(saved.free) {
+                column.free[NON_PROD][row] = free[NON_PROD];
+                column.free[PROD][row] = free[PROD];
+            }
+            table.rows[row].holders = saved.holders;
+            table.rows[row].host_ports = saved.host_ports;
+            table.rows[row].reserved = saved.reserved;
+            table.sum_holders(row);
+            table.changed(row);
+        }
+    }
+}
+
+// What tasks need from a node's network: an address, or particular ports of the node.
+
+impl Table {
+    /// Returns the demand of a whole task: its request and its network.
+    pub(crate) fn task_demand(&self, band: Band, task: &Template, request: &Resources) -> Demand {
+        with_network(self.demand(band, request), task)
+    }
+
+    /// Returns what a task in an alloc needs from the node. Its limits count against the alloc.
+    pub(crate) fn network_demand(&self, band: Band, task: &Template) -> Demand {
+        with_network(self.demand(band, &Resources::default()), task)
+    }
+
+    fn read_network(&mut self, row: usize, node: &NodeView) {
+        let copies = node.tasks.values().filter(|copy| copy.state.holds_resources());
+        let offered = node.offers.values().flat_map(|offer| offer.fixed_ports.iter().copied());
+        self.rows[row].host_ports = copies.flat_map(host_ports).chain(offered).collect();
+        let problem = node.info.as_ref().and_then(|info| info.network.problem.as_ref());
+        self.rows[row].network_problem =
+            problem.map(|problem| truncate(format!("{}; {}", problem.text, problem.hint), MAX_SHOWN_BYTES));
+        let Slot { block, bit } = self.place(row);
+        match problem {
+            Some(_) => self.blocks[block].without_network |= bit,
+            None => self.blocks[block].without_network &= !bit,
+        }
+    }
+
+    /// Returns the rows of a block that have a `network_obstacle`.
+    #[inline]
+    pub(crate) fn network_misfits(&self, block: usize, demand: &Demand) -> u64 {
+        let block = &self.blocks[block];
+        if demand.needs_address {
+            return block.without_network;
+        }
+        if demand.fixed_ports.is_empty() {
+            return 0;
+        }
+        mask_of(block.rows.clone().map(|row| self.network_obstacle(row, demand).is_some()))
+    }
+
+    /// Returns why the row's network cannot take the task. No task is preempted for a port.
+    pub(crate) fn network_obstacle(&self, row: usize, demand: &Demand) -> Option<Infeasible> {
+        let row = &self.rows[row];
+        if demand.needs_address {
+            return row.network_problem.clone().map(Infeasible::NoTaskNetwork);
+        }
+        let taken = demand.fixed_ports.iter().copied().find(|port| row.host_ports.contains(port));
+        taken.map(Infeasible::HostPortTaken)
+    }
+
+    /// Removes one claim to each of these ports, and returns the ports that had one.
+    fn release_ports(&mut self, row: usize, ports: impl Iterator<Item = u16>) -> Vec<u16> {
+        let held = &mut self.rows[row].host_ports;
+        let release = |port: u16| {
+            let position = held.iter().position(|other| *other == port)?;
+            Some(held.swap_remove(position))
+        };
+        ports.filter_map(release).collect()
+    }
+}
+
+fn with_network(mut demand: Demand, task: &Template) -> Demand {
+    match task.container.network {
+        Network::Private => demand.needs_address = true,
+        Network::Host => {
+            demand.amounts[PORTS] = task.ports.len() as i64;
+            demand.fixed_ports = task.fixed_ports().into_values().collect();
+        }
+        Network::None => {}
+    }
+    demand
+}
+
+// What each owner's tasks request in each band, for dominant resource fairness (Ghodsi et al., NSDI 2011).
+//
+// The sums follow the rows as they change. They are integers, so they do not depend on the order of the changes.
+
+/// The requests of all owners.
+#[derive(Debug, Clone, Default)]
+struct Shares {
+    /// The position of each owner's first sum.
+    owners: BTreeMap<String, usize>,
+    /// The requested amounts by owner, band and column.
+    sums: Vec<i128>,
+}
+
+/// One owner in one band, as the position of their sum for the first column.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Account(usize);
+
+/// An amount that a row contributes to one of the sums.
+#[derive(Debug, Clone, Copy)]
+struct Charge {
+    sum: usize,
+    amount: i64,
+}
+
+impl Shares {
+    fn owners(&self) -> usize {
+        self.owners.len()
+    }
+}
+
+impl Table {
+    fn read_shares(&mut self, row: usize, node: &NodeView) {
+        for charge in self.rows[row].charges.drain(..) {
+            self.shares.sums[charge.sum] -= i128::from(charge.amount);
+        }
+        if node.status == NodeStatus::Gone {
+            return;
+        }
+        let copies = node.tasks.values().filter(|copy| copy.state.holds_resources() && copy.alloc.is_none());
+        let copies = copies.map(|copy| (&copy.job, copy.band, &copy.request));
+        let offers = node.offers.values().filter(|offer| offer.alloc.is_none());
+        let offers = offers.map(|offer| (&offer.job, offer.band, &offer.request));
+        for (job, band, request) in copies.chain(offers) {
+            let Account(first) = self.account(&job.owner, band);
+            for at in PORTS + 1..self.columns.len() {
+                let column = &self.columns[at];
+                // A false report must not count for more than a task on that node could have.
+                let requested = amount(request.get(&column.name)).min(column.capacity[row]);
+                self.add_charge(row, Charge { sum: first + at, amount: requested });
+            }
+        }
+    }
+
+    /// Returns an owner's account in a band, and opens it if necessary.
+    pub(crate) fn account(&mut self, owner: &str, band: Band) -> Account {
+        let columns = self.columns.len();
+        let first = match self.shares.owners.get(owner).copied() {
+            Some(first) => first,
+            None => {
+                let first = self.shares.sums.len();
+                self.shares.sums.resize(first + Band::ALL.len() * columns, 0);
+                self.shares.owners.insert(owner.into(), first);
+                first
+            }
+        };
+        Account(first + band as usize * columns)
+    }
+
+    /// Counts a task that this plan has allocated on the row, until the end of the plan.
+    pub(crate) fn charge(&mut self, row: usize, account: Account, demand: &Demand) {
+        for (at, wanted) in demand.asked() {
+            self.add_charge(row, Charge { sum: account.0 + at, amount: wanted });
+        }
+    }
+
+    fn add_charge(&mut self, row: usize, charge: Charge) {
+        if charge.amount > 0 {
+            self.shares.sums[charge.sum] += i128::from(charge.amount);
+            self.rows[row].charges.push(charge);
+        }
+    }
+
+    /// The account's largest share of the cell's CPU, memory or devices.
+    pub(crate) fn dominant_share(&self, account: Account) -> f64 {
+        let sums = self.columns.iter().zip(&self.shares.sums[account.0..]).skip(PORTS + 1);
+        let counted = sums.filter(|(column, _)| column.name != DISK);
+        counted.map(|(column, sum)| *sum as f64 * column.weight).fold(0.0, f64::max)
     }
 }

@@ -2,11 +2,10 @@
 //! the change.
 
 pub mod more;
-mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger::{Command, UpdateState, UpdateVerb};
+use ledger::{Command, UpdateState, UpdateVerb, VolumeRecord};
 use model::{
     error::{ErrorCode, Refusal},
     ids::{NodeId, TaskKey},
@@ -14,21 +13,20 @@ use model::{
     resources::Resources,
     task::Report,
     util::{open_enum::OpenEnum, text::truncate},
+    volume::VolumeKey,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     forecast::{Forecast, HasTime},
-    intent::Verdict,
+    intent::{Mirrored, Verdict},
+    mirrors::{Access, access, node_name, standby, start_problem},
     plan::Plan,
     view::{NodeStatus, NodeView, View},
 };
 
-pub use self::{
-    more::{More, more},
-    volumes::{VolumeOutcome, VolumeRisk},
-};
+pub use self::more::{More, more};
 
 /// Maximum number of nodes that one query can add.
 pub const MAX_NEW_NODES: u32 = 1_000;
@@ -114,7 +112,7 @@ pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) 
         commands.iter().for_each(|command| hold_update(&mut before, command));
     }
     let mut volumes = match scenario {
-        Scenario::Crash(nodes) => volumes::after_crash(&before, nodes),
+        Scenario::Crash(nodes) => after_crash(&before, nodes),
         _ => Vec::new(),
     };
     volumes.truncate(MAX_LISTED_TASKS);
@@ -290,4 +288,84 @@ fn empty_node(view: &View, like: Option<NodeId>) -> Result<NodeView, Refusal> {
     let predicted = kept.map(|kept| PredictedUsage { kept, ..PredictedUsage::default() });
     let allocations = Allocations { predicted, ..Allocations::default() };
     Ok(NodeView { status: NodeStatus::Live, info: Some(info), allocations, ..NodeView::default() })
+}
+
+// What a crash would do to data.
+
+/// What happens to the volumes of a task, ordered from worst to best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeRisk {
+    /// No running node has all of the data. It is lost unless a node returns.
+    AtRisk,
+    /// The secondary takes over with every acknowledged write.
+    FailsOver,
+    /// One copy is left, and the primary does not change.
+    Degraded,
+}
+
+/// The predicted effect of a crash on the volumes of one task.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct VolumeOutcome {
+    pub job: String,
+    pub owner: String,
+    pub index: u32,
+    pub change: OpenEnum<VolumeRisk>,
+    /// Which copies are left.
+    pub text: String,
+}
+
+/// Lists the volumes that have a copy on one of the nodes, worst outcomes first.
+fn after_crash(cell: &Forecast, lost: &BTreeSet<NodeId>) -> Vec<VolumeOutcome> {
+    let outcomes = cell.intent.volumes.iter().filter_map(|(key, record)| {
+        let (risk, text) = match cell.intent.mirrors.get(key) {
+            Some(mirrored) => of_mirror(cell, mirrored, lost)?,
+            None if lost.contains(&record.copy.node) && has_data(cell, key, record) => {
+                (VolumeRisk::AtRisk, format!("the only copy is on {}", record.node_name))
+            }
+            None => return None,
+        };
+        let job = key.job.clone();
+        Some(VolumeOutcome { job: job.name, owner: job.owner, index: key.index, change: risk.into(), text })
+    });
+    let mut outcomes: Vec<VolumeOutcome> = outcomes.collect();
+    outcomes.sort_by(|a, b| Ord::cmp(&a.change.known(), &b.change.known()));
+    outcomes
+}
+
+/// Whether any of the volumes is more than a cache.
+fn has_data(cell: &Forecast, key: &VolumeKey, record: &VolumeRecord) -> bool {
+    let task = cell.intent.jobs.get(&key.job).and_then(|wanted| wanted.template(key.index));
+    record.copy.names.iter().any(|name| task.is_none_or(|task| !task.container.is_cache(name)))
+}
+
+fn of_mirror(cell: &Forecast, mirrored: &Mirrored, lost: &BTreeSet<NodeId>) -> Option<(VolumeRisk, String)> {
+    let pair = &mirrored.mirror.pair;
+    let loses_secondary = pair.secondary.is_some_and(|node| lost.contains(&node));
+    if !lost.contains(&pair.primary) && !loses_secondary {
+        return None;
+    }
+    let primary = node_name(&cell.view, pair.primary);
+    let Some(secondary) = pair.secondary.map(|node| node_name(&cell.view, node)) else {
+        return Some((VolumeRisk::AtRisk, format!("the only copy is on {primary}")));
+    };
+    Some(if !lost.contains(&pair.primary) && access(mirrored, &cell.view) == Access::Primary {
+        (VolumeRisk::Degraded, format!("{primary} continues with the only copy"))
+    } else if loses_secondary {
+        (VolumeRisk::AtRisk, format!("neither {primary} nor {secondary} would be available"))
+    } else if standby(&mirrored.mirror, &cell.view).is_none() {
+        let state = if pair.in_sync { "not available" } else { "out of sync" };
+        (VolumeRisk::AtRisk, format!("the copy on {secondary} is {state}"))
+    } else if mirrored.is_pinned {
+        (VolumeRisk::AtRisk, format!("its tasks also have data on {primary} that is not mirrored"))
+    } else if let Some(problem) = start_problem(mirrored, &cell.intent, &cell.view) {
+        (VolumeRisk::Degraded, format!("{secondary} has every acknowledged write, but {problem}"))
+    } else {
+        let when = if cell.intent.freeze.is_some() { " when the freeze ends" } else { "" };
+        (
+            VolumeRisk::FailsOver,
+            format!("the task restarts on {secondary}{when}, with every acknowledged write"),
+        )
+    })
 }

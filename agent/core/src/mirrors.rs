@@ -4,20 +4,15 @@
 //! keeps no plan, so a new agent continues wherever the last one has ended. [`CopyMemory`] turns each observation
 //! into facts and a report, and [`next_start_step`] decides when a task may use its volumes.
 
-mod memory;
-mod start;
 #[cfg(test)]
 mod tests;
 
-use ledger::MirrorChange;
+use ledger::{Ledger, Mirror, MirrorChange, level::LEVEL_2_1};
 use model::{
     ids::NodeId,
+    job::container::Container,
     mirror::{CopyReport, CopyState, Epoch, MirrorId, Pair, PairChange, Position, Progress},
-};
-
-pub use self::{
-    memory::{CHECK_INTERVAL_MS, CopyMemory, Observation, Record},
-    start::{LocalCopies, MirroredIndex, StartStep, has_unknown_copy, next_start_step},
+    volume::VolumeKey,
 };
 
 /// Everything that decides the next step for one copy.
@@ -328,5 +323,322 @@ pub fn admit(sender: NodeId, change: &MirrorChange, pair: Option<Pair>) -> Admis
         Some(pair) if pair.revision > revision => Admission::Outdated,
         Some(pair) if pair.revision == revision && pair.primary == sender => Admission::Propose,
         Some(_) => Admission::Refuse,
+    }
+}
+
+// Decides when a task may start with its volumes, and when they are converted first (PROTOCOL mirror-conversion).
+
+/// An index whose primary is on this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MirroredIndex {
+    pub id: MirrorId,
+    /// Whether tasks, backups and commands may begin to use the volumes.
+    pub is_mounted: bool,
+}
+
+/// What a node has of the mirrored volumes of one index.
+#[derive(Debug, Clone, Default)]
+pub struct LocalCopies {
+    /// All copies that have the index's name, whatever their role.
+    pub ids: Vec<MirrorId>,
+    /// One of them whose conversion has not finished.
+    pub converting: Option<MirrorId>,
+    pub registered: Option<MirroredIndex>,
+}
+
+/// What a start has to do next about its volumes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StartStep {
+    Start,
+    ToMirrored {
+        bytes: u64,
+    },
+    ToPlain(MirrorId),
+    Wait {
+        /// Completes the phrase "waiting for".
+        what: &'static str,
+        /// The copy whose problem may be the cause.
+        copy: Option<MirrorId>,
+    },
+}
+
+/// Whether the node has a copy that its ledger does not know, perhaps because the ledger is behind.
+pub fn has_unknown_copy(ledger: &Ledger, me: NodeId, local: &LocalCopies) -> bool {
+    local.ids.iter().any(|id| ledger.volumes.mirror(*id).is_none() && !ledger.volumes.is_discarded(me, *id))
+}
+
+/// The next step of a start on the node `me` that mounts the volumes of `key`.
+pub fn next_start_step(
+    ledger: &Ledger,
+    me: NodeId,
+    key: &VolumeKey,
+    container: &Container,
+    local: &LocalCopies,
+    has_placer: bool,
+) -> StartStep {
+    let wait_for = |what, copy| StartStep::Wait { what, copy };
+    if local.converting.is_some() {
+        return wait_for("the conversion of its volumes", local.converting);
+    }
+    let record = ledger.volumes.get(key);
+    let is_here =
+        record.is_some_and(|record| record.copy.node == me) && ledger.volumes.new_name(key, me).is_none();
+    if let Some(mirror) = record.and_then(|record| record.mirror.as_ref()) {
+        let is_mounted = local.registered == Some(MirroredIndex { id: mirror.id, is_mounted: true });
+        if !is_here || !is_mounted || mirror.handing_over {
+            return wait_for("its mirrored volumes to be mounted", Some(mirror.id));
+        }
+        let wants_plain = container.volumes_of.is_none() && container.mirror_bytes().is_none();
+        return if wants_plain { StartStep::ToPlain(mirror.id) } else { StartStep::Start };
+    }
+    if let Some(registered) = local.registered {
+        return wait_for("its earlier volumes to be unmounted", Some(registered.id));
+    }
+    if has_unknown_copy(ledger, me, local) && !has_placer {
+        return wait_for("a placer to confirm where its volumes are", None);
+    }
+    match container.mirror_bytes() {
+        None => StartStep::Start,
+        Some(bytes) if is_here && record.is_some_and(|record| !record.renaming) => {
+            StartStep::ToMirrored { bytes }
+        }
+        Some(_) => wait_for("the ledger to assign its volumes to this node", None),
+    }
+}
+
+// What an agent remembers about one copy between two observations. All times are monotonic milliseconds.
+
+/// How often a copy is examined without a reason, and its progress is reported.
+pub const CHECK_INTERVAL_MS: u64 = 2_000;
+/// The minimum time between two starts of a primary, each of which costs ledger entries.
+const RESTART_INTERVAL_MS: u64 = 1_000;
+/// How long a copy rests after a failure.
+const FAILURE_PAUSE_MS: u64 = 5_000;
+/// A secondary that is not in sync again counts as failed for this long, so that repeated errors look like one.
+const FAILURE_MEMORY_MS: u64 = 30_000;
+/// A primary that cannot mount for this long counts as failed, although it keeps trying.
+const MOUNT_PATIENCE_MS: u64 = 30_000;
+
+/// A mirror and its volumes, as far as this node knows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    pub key: VolumeKey,
+    pub mirror: Mirror,
+}
+
+/// What a node has found out about one of its copies.
+#[derive(Debug, Clone)]
+pub struct Observation {
+    pub me: NodeId,
+    pub id: MirrorId,
+    /// It must be read before `progress`, or a copy that takes writes could seem to lag behind the ledger.
+    pub record: Option<Record>,
+    /// The name of the volumes in the copy's note.
+    pub key: Option<VolumeKey>,
+    pub image: DiskImage,
+    pub epoch: Epoch,
+    pub progress: Option<Progress>,
+    pub process: Option<Process>,
+    /// The disk error with which the last process has ended.
+    pub disk_error: Option<String>,
+    /// The node's disk accepts no writes, so a process could not even record its error (PROTOCOL failed-disk).
+    pub has_failed_disk: bool,
+    pub mount: Mount,
+    pub is_registered: bool,
+    pub shutdown: Option<Shutdown>,
+}
+
+/// The state that ends with the agent. The default is that of a new agent.
+#[derive(Debug, Default)]
+pub struct CopyMemory {
+    /// The newest mirror in a response from the placer.
+    from_placer: Option<Mirror>,
+    /// What the secondary has said to be acknowledged.
+    witnessed: Position,
+    begun_here: Epoch,
+    failure: Option<Failure>,
+    /// The disk error of the last process, if `failure` has accounted for it.
+    counted_error: Option<String>,
+    /// When the first of the failed attempts to mount was made.
+    mount_failing_since_ms: Option<u64>,
+    /// The last step, if it has failed, and when to repeat it.
+    retry: Option<(Step, u64)>,
+    restart_at_ms: u64,
+    report: Option<CopyReport>,
+    reported_at_ms: u64,
+}
+
+/// An error that makes the copy unusable.
+#[derive(Debug)]
+struct Failure {
+    text: String,
+    at_ms: u64,
+}
+
+impl CopyMemory {
+    /// The copy's record in the local ledger, updated with what the placer has said since.
+    pub fn record(&self, ledger: &Ledger, id: MirrorId) -> Option<Record> {
+        let (key, local) = ledger.volumes.mirror(id)?;
+        let newer = self.from_placer.as_ref().filter(|told| told.pair.revision > local.pair.revision);
+        Some(Record { key: key.clone(), mirror: newer.unwrap_or(local).clone() })
+    }
+
+    /// The newest mirror that the placer has sent, which is known even before the local ledger is loaded.
+    pub fn told_by_placer(&self) -> Option<&Mirror> {
+        self.from_placer.as_ref()
+    }
+
+    /// Remembers the mirror in a response from the placer. Returns whether it is news.
+    pub fn placer_responded(&mut self, mirror: &Mirror) -> bool {
+        let is_newer = self.from_placer.as_ref().is_none_or(|old| old.pair.revision < mirror.pair.revision);
+        if is_newer {
+            self.from_placer = Some(mirror.clone());
+        }
+        is_newer
+    }
+
+    /// Remembers the secondary's response for [`Step::needs_witness`].
+    pub fn secondary_responded(&mut self, acknowledged: Position) {
+        self.witnessed = acknowledged;
+    }
+
+    /// Combines an observation with the ledger and with earlier observations.
+    pub fn facts(&mut self, found: &Observation, ledger: &Ledger, now_ms: u64) -> CopyFacts {
+        let mirror = found.record.as_ref().map(|record| &record.mirror);
+        let pair = mirror.map(|mirror| mirror.pair);
+        self.update_failure(found, pair.is_some_and(|pair| pair.in_sync), now_ms);
+        let progress = found.progress.unwrap_or(Progress::assumed(found.epoch));
+        let has_diverged = mirror.is_some_and(|mirror| {
+            mirror.pair.primary != found.me && mirror.history.lacks(progress.acknowledged)
+        });
+        CopyFacts {
+            me: found.me,
+            pair,
+            is_discarded: ledger.volumes.is_discarded(found.me, found.id),
+            is_renamed: found.record.as_ref().is_some_and(|record| Some(&record.key) != found.key.as_ref()),
+            is_handing_over: mirror.is_some_and(|mirror| mirror.handing_over),
+            shutdown: found.shutdown,
+            is_registered: found.is_registered,
+            epoch: found.epoch,
+            image: found.image,
+            progress,
+            required: mirror.map(|mirror| mirror.required_position([self.witnessed])).unwrap_or_default(),
+            has_diverged: has_diverged && found.image == DiskImage::Consistent,
+            begun: mirror.map(|mirror| mirror.history.begun).filter(|_| ledger.level >= LEVEL_2_1),
+            begun_here: self.begun_here,
+            has_failed: self.failure.is_some() || found.has_failed_disk,
+            cannot_mount: self
+                .mount_failing_since_ms
+                .is_some_and(|since_ms| now_ms >= since_ms + MOUNT_PATIENCE_MS),
+            process: found.process,
+            mount: found.mount,
+        }
+    }
+
+    /// Notices a disk error, or the recovery from one.
+    fn update_failure(&mut self, found: &Observation, is_in_sync: bool, now_ms: u64) {
+        if let Some(process) = found.process {
+            let has_recovered = process == Process::Primary || is_in_sync;
+            self.failure.take_if(|failure| has_recovered || now_ms >= failure.at_ms + FAILURE_MEMORY_MS);
+            self.counted_error = None;
+        } else if let Some(text) = &found.disk_error
+            && self.counted_error != found.disk_error
+        {
+            self.failure = Some(Failure { text: text.clone(), at_ms: now_ms });
+            self.counted_error = Some(text.clone());
+        }
+    }
+
+    /// Why the copy counts as failed, if an error is the reason.
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_ref().map(|failure| failure.text.as_str())
+    }
+
+    /// How long the node waits before it takes this step. A failure delays its own step, but never a different one.
+    pub fn delay_ms(&self, step: Step, now_ms: u64) -> u64 {
+        let is_restart = matches!(step, Step::Restart { .. });
+        let failure = self.failure.as_ref().filter(|_| is_restart || step == Step::StartSecondary);
+        let times = [
+            self.retry.filter(|(failed, _)| *failed == step).map(|(_, at_ms)| at_ms),
+            is_restart.then_some(self.restart_at_ms),
+            failure.map(|failure| failure.at_ms + FAILURE_PAUSE_MS),
+        ];
+        times.into_iter().flatten().max().unwrap_or(0).saturating_sub(now_ms)
+    }
+
+    /// Records that the copy needs no step.
+    pub fn settled(&mut self) {
+        self.retry = None;
+        self.mount_failing_since_ms = None;
+    }
+
+    /// Records that a step has succeeded.
+    pub fn step_succeeded(&mut self, step: Step, now_ms: u64) {
+        self.settled();
+        match step {
+            Step::Allocate => self.failure = None,
+            Step::StartPrimary(_) | Step::StartSecondary => self.started(step, now_ms),
+            Step::Begin { .. } => {
+                self.begun_here = self.from_placer.as_ref().map(|it| it.history.begun).unwrap_or_default();
+            }
+            _ => {}
+        }
+    }
+
+    /// Records that a step has to wait for something, and is repeated after `pause_ms`.
+    pub fn step_waits(&mut self, step: Step, pause_ms: u64, now_ms: u64) {
+        self.retry = Some((step, now_ms + pause_ms));
+        if step == Step::Mount {
+            self.mount_failing_since_ms.get_or_insert(now_ms);
+        }
+    }
+
+    /// Records that a step has failed, and is repeated after `pause_ms`.
+    pub fn step_failed(&mut self, step: Step, error: String, pause_ms: u64, now_ms: u64) {
+        self.step_waits(step, pause_ms, now_ms);
+        let is_start = matches!(step, Step::StartPrimary(_) | Step::StartSecondary);
+        if is_start {
+            self.started(step, now_ms);
+        }
+        if is_start || matches!(step, Step::Allocate | Step::Rename) {
+            self.failure = Some(Failure { text: error, at_ms: now_ms });
+        }
+    }
+
+    fn started(&mut self, step: Step, now_ms: u64) {
+        self.counted_error = None;
+        if step != Step::StartSecondary {
+            self.restart_at_ms = now_ms + RESTART_INTERVAL_MS;
+        }
+    }
+
+    /// The report that the node sends.
+    pub fn report(&self) -> Option<&CopyReport> {
+        self.report.as_ref()
+    }
+
+    /// Takes a change of state into the report at once, and mere progress at a limited rate. Returns whether the
+    /// report has changed.
+    pub fn publish(&mut self, report: CopyReport, now_ms: u64) -> bool {
+        let without_progress = |report: &CopyReport| CopyReport {
+            used_percent: None,
+            resync_percent: report.resync_percent.and(Some(0)),
+            problem: report.problem.as_ref().map(|_| String::new()),
+            acknowledged: Position::default(),
+            ..report.clone()
+        };
+        let is_urgent = self.report.as_ref().map(without_progress) != Some(without_progress(&report));
+        let is_due =
+            now_ms >= self.reported_at_ms + CHECK_INTERVAL_MS && self.report.as_ref() != Some(&report);
+        if is_urgent || is_due {
+            self.report = Some(report);
+            self.reported_at_ms = now_ms;
+        }
+        is_urgent || is_due
+    }
+
+    /// Ends the reports about a copy that neither exists nor should exist.
+    pub fn withdraw_report(&mut self) {
+        self.report = None;
     }
 }

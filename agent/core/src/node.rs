@@ -6,9 +6,6 @@
 //! brings the run closer to the goal. The state that users see is derived from the three.
 
 mod admit;
-mod cut_off;
-mod depends;
-mod env;
 mod failed_disk;
 mod failures;
 mod gang;
@@ -22,7 +19,6 @@ mod restore;
 mod run;
 mod serve;
 mod session;
-mod shutdown;
 mod sidecars;
 mod sleep;
 mod strict;
@@ -31,6 +27,7 @@ pub(crate) mod updates;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::{Ipv4Addr, SocketAddrV4},
     ops::RangeInclusive,
     sync::Arc,
 };
@@ -38,9 +35,9 @@ use std::{
 use model::{
     error::Refusal,
     ids::{Activation, JobKey, NodeId, TaskKey},
-    job::Band,
+    job::{Band, stack::Condition},
     node::NodeInfo,
-    task::ResourcePressure,
+    task::{Cause, Exit, ResourcePressure, State},
     time::Now,
 };
 use wire::{AgentReport, PlacerCommand, ToAgent, diagnosis::NodeWarning};
@@ -50,21 +47,21 @@ use self::{
         estimate::Estimation, history::History, ports::Ports, sizing::Vacancy, slowness::SlownessDetector,
     },
     session::{Opening, Session},
-    task::{Run, Stored, Task, Writing},
+    task::{Goal, Run, Stored, Task, Writing},
 };
 use crate::{
     backoff::Backoff,
     device::Device,
-    event::{Action, Event, RunId, Sleeper, StoreChange, Ticket},
+    event::{Action, Event, RunId, Sleeper, StartRun, StoreChange, Ticket},
     network::{
         addresses::AddressBook,
-        services::{ServiceList, feed::Feed},
+        services::{ServiceList, feed::Feed, reached},
     },
-    record::{CopyId, Trial},
+    record::{CopyId, Stopping, Trial},
 };
 
+pub use self::resources::estimate::EstimatorConfig;
 pub(crate) use self::task::{BACKOFF_RESET_MS, total_backoff_ms};
-pub use self::{resources::estimate::EstimatorConfig, shutdown::ShutdownProgress};
 
 /// The first pause before a failed write is retried.
 const WRITE_RETRY_INTERVAL_MS: u64 = 1_000;
@@ -435,5 +432,270 @@ impl NodeCore {
                 self.gone.insert(copy.key);
             }
         }
+    }
+}
+
+// Stops tasks without the placer, at the request of the node's operator or when a lease expires
+// (PROTOCOL self-stop).
+//
+// The copy remains as an ended record until a placer has seen it. Only a new offer starts the task on this
+// node again.
+
+impl Task {
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.record.outcome.is_none() && self.record.stopping.as_ref().is_some_and(|s| s.by_node)
+    }
+}
+
+impl NodeCore {
+    /// The copies of a job, or of one of its indexes, that run here or will.
+    pub fn open_copies(&self, job: &JobKey, index: Option<u32>) -> Vec<CopyId> {
+        let of_job = |task: &Task| task.record.spec.job == *job || task.record.spec.job.base() == *job;
+        let of_index = |task: &Task| index.is_none_or(|index| index == task.record.key.index);
+        self.copies_where(|task| of_job(task) && of_index(task) && task.holds_resources())
+    }
+
+    /// Stops the copies, newest first, so that a successor that is also being stopped does not take over.
+    pub(crate) fn give_up_all(&mut self, copies: Vec<CopyId>, reason: &str) {
+        copies.into_iter().rev().for_each(|copy| self.give_up(copy, reason.to_string()));
+    }
+
+    pub(crate) fn give_up(&mut self, copy: CopyId, reason: String) {
+        let Some(task) = self.tasks.get(&copy).filter(|task| !task.is_leaving()) else { return };
+        // The older copy is the one that the placer sees.
+        let by_node = !task.is_on_trial();
+        self.begin_removal(copy, Stopping { reason, by_node, ..Stopping::default() });
+    }
+
+    /// Marks a locally stopped copy as ended, for the placer to see. Called once its last run has been
+    /// removed.
+    pub(crate) fn keep_for_placer(&mut self, copy: CopyId) {
+        let Some(task) = self.tasks.get_mut(&copy) else { return };
+        debug_assert!(task.run.is_none(), "a task that was given up counts as failed only after its run");
+        if task.is_batch() {
+            // Any other cause would count as a permanent failure of the batch task.
+            let cause = Cause::Stopped;
+            task.record.exit.get_or_insert(Exit { code: None, signal: None, cause }).cause = cause;
+        }
+        task.goal = Goal::Run;
+        let reason = task.record.stopping.take().map(|stopping| stopping.reason);
+        task.record.set_reason(reason);
+        task.record.outcome = Some(State::Failed);
+        task.record.preemption = None;
+        self.dirty.insert(copy.key);
+        self.write(copy, Writing::Save);
+    }
+}
+
+// Implements `depends_on`: each start of a task waits until its dependencies have reached the required
+// condition (PROTOCOL dependencies).
+
+/// The maximum wait without contact to a placer. The dependencies may well be running, but this node cannot
+/// find out.
+const MAX_WAIT_ALONE_MS: u64 = 30_000;
+
+impl NodeCore {
+    /// Returns whether the task must wait for a dependency. If so, sets the task's reason to name it.
+    pub(crate) fn waits_for_dependency(&mut self, copy: CopyId) -> bool {
+        let now = self.now.mono_ms;
+        // A waking task only continues its service, which a failed dependency would not have ended either.
+        let Some(task) = self.tasks.get(&copy).filter(|task| task.record.idle_run.is_none()) else {
+            return false;
+        };
+        let spec = &task.record.spec;
+        let unmet = spec.container.depends_on.iter().find(|(name, condition)| {
+            self.reached(&JobKey { owner: spec.job.owner.clone(), name: (*name).clone() }) < Some(**condition)
+        });
+        let Some((name, condition)) = unmet else { return false };
+        let reason = format!("waits until {name} {condition}");
+        let since = task.depends_since.unwrap_or(now);
+        if self.wait_ends(since) <= now {
+            return false;
+        }
+        if let Some(task) = self.tasks.get_mut(&copy) {
+            task.depends_since = Some(since);
+        }
+        self.set_reason(copy, &reason);
+        true
+    }
+
+    /// Rechecks the tasks that are waiting for dependencies.
+    pub(crate) fn follow_dependencies(&mut self) {
+        for copy in self.copies_where(|task| task.depends_since.is_some() && task.run.is_none()) {
+            self.reconcile(copy);
+        }
+    }
+
+    /// Monotonic time at which a task stops waiting, unless a placer is heard before.
+    pub(crate) fn dependency_due(&self, task: &Task) -> Option<u64> {
+        Some(self.wait_ends(task.depends_since?)).filter(|at| *at > self.now.mono_ms)
+    }
+
+    fn wait_ends(&self, since_ms: u64) -> u64 {
+        since_ms.max(self.placer_heard_ms) + MAX_WAIT_ALONE_MS
+    }
+
+    /// Returns the furthest condition that a job has reached. For local tasks, the node's own state overrides
+    /// the placer's list.
+    fn reached(&self, job: &JobKey) -> Option<Condition> {
+        let own = self.tasks.values().filter(|task| task.record.spec.job == *job);
+        let listed = self.services.get(job).into_iter().flat_map(|service| &service.reached);
+        let others = listed.filter(|reached| reached.node != Some(self.config.node.id));
+        own.filter_map(|task| reached(task.record.spec.kind, task.state_now(), task.takes_connections()))
+            .chain(others.map(|r| r.condition))
+            .max()
+    }
+}
+
+// The shutdown of the machine (PROTOCOL shutdown). The node stops every container with its grace period, but
+// keeps the records. A task that the placer does not move therefore starts here again after the boot, even
+// if the cell has no placer then.
+
+const SHUTDOWN_REASON: &str = "its machine is shutting down";
+
+/// The progress of a shutdown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShutdownProgress {
+    /// The number of containers that have not ended yet.
+    pub running: usize,
+    /// Every ended container is cleaned up, and its exit is on disk.
+    pub is_recorded: bool,
+    /// A placer is connected, and the node still has tasks that the placer may move.
+    pub awaits_placer: bool,
+}
+
+impl NodeCore {
+    /// Whether the machine is shutting down.
+    pub fn is_shutting_down(&self) -> bool {
+        self.config.node.shutting_down
+    }
+
+    /// What a shutdown still has to wait for.
+    pub fn shutdown_progress(&self) -> ShutdownProgress {
+        let may_move = |task: &Task| {
+            let has_data = task.record.spec.container.waits_for_node();
+            task.record.outcome.is_none() && !has_data
+        };
+        ShutdownProgress {
+            running: self.tasks.values().filter(|task| task.has_processes()).count(),
+            is_recorded: self.tasks.values().all(|task| task.run.is_none() && task.writing.is_none()),
+            awaits_placer: self.session.is_some() && self.tasks.values().any(may_move),
+        }
+    }
+
+    pub(crate) fn on_shutdown(&mut self) {
+        if self.is_shutting_down() {
+            return;
+        }
+        self.set_info(|node| &mut node.shutting_down, true);
+        let text = "the machine is shutting down: the node stops its tasks and accepts no new ones";
+        self.record_node_event("shutdown", text.to_string());
+        // A successor could not prove itself any more, and must not take over from the older copy.
+        for copy in self.copies_where(|task| task.is_on_trial() && task.goal == Goal::Run) {
+            self.fail_trial(copy, false, SHUTDOWN_REASON);
+        }
+        for copy in self.copies_where(|task| task.goal == Goal::Run && task.has_processes()) {
+            if let Some(task) = self.tasks.get_mut(&copy) {
+                task.record.shutdown_ms = Some(self.now.wall_ms);
+            }
+            // Nothing waits for this write. If it is lost with the machine, the next agent distrusts the exit anyway.
+            self.save(copy.key);
+            self.record_event(copy, "stopping", SHUTDOWN_REASON.to_string());
+            self.end_and_restart(copy, Cause::Shutdown, SHUTDOWN_REASON);
+        }
+        self.reconcile_all();
+    }
+
+    /// Handles a run that was ended by a shutdown. This is not a task failure, so it consumes no retry and
+    /// causes no backoff.
+    pub(crate) fn after_shutdown(&mut self, copy: CopyId, why: &str) {
+        if self.fail_trial(copy, false, why) {
+            return;
+        }
+        if let Some(task) = self.tasks.get_mut(&copy) {
+            task.schedule_restart(self.now.mono_ms);
+        }
+        self.set_reason(copy, why);
+    }
+
+    /// The agent was restarted in the middle of a shutdown, and the machine stayed up. Containers that may have received SIGTERM
+    /// are restarted.
+    pub(crate) fn finish_interrupted_shutdown(&mut self) {
+        for copy in self.copies_where(|task| task.record.shutdown_ms.is_some() && task.has_processes()) {
+            self.end_and_restart(copy, Cause::Shutdown, "restarting after an interrupted shutdown");
+        }
+    }
+}
+
+// What the runner needs to start a container, with its environment variables.
+
+impl NodeCore {
+    /// The action that starts a task's current run.
+    pub(crate) fn start_run(&self, copy: CopyId) -> Option<Action> {
+        let task = self.tasks.get(&copy)?;
+        let run = task.run_id()?;
+        debug_assert!(!task.unsaved, "the record of a task is written before its run starts");
+        let spec = &task.record.spec;
+        let default_hostname = || format!("{}-{}", spec.job.name.replace('.', "-"), copy.key.index);
+        Some(Action::Start(Box::new(StartRun {
+            run,
+            version: task.record.version,
+            spec: self.spec_with_shared_hosts(task),
+            hostname: spec.container.hostname.clone().unwrap_or_else(default_hostname),
+            env: self.environment(task),
+            address: task.record.address,
+            ports: task.record.ports.clone(),
+            devices: self.devices_of(task).cloned().collect(),
+            alloc: task.alloc().map(|alloc| (alloc, self.cpu_quota(task))),
+            main_run: self.main_task(task).and_then(Task::run_id),
+            kill_at_ms: task.lease.granted.map(|(_, kill_at)| kill_at),
+        })))
+    }
+
+    /// The address at which other tasks reach this one.
+    fn address_in_cell(&self, task: &Task) -> Option<Ipv4Addr> {
+        let task = self.network_owner(task).unwrap_or(task);
+        match task.record.spec.container.network.is_host() {
+            true => {
+                let advertised = || Some(*self.config.node.addr.parse::<SocketAddrV4>().ok()?.ip());
+                self.config.addresses.blocks().mesh_address().or_else(advertised)
+            }
+            false => task.record.address.map(|address| address.ip),
+        }
+    }
+
+    /// The task's variables, overridden by covey's, so that a task cannot pretend to be another.
+    fn environment(&self, task: &Task) -> BTreeMap<String, String> {
+        let spec = &task.record.spec;
+        let mut env: BTreeMap<_, _> = self.devices_of(task).flat_map(|device| device.env.clone()).collect();
+        env.extend(spec.env.clone());
+        for (name, _) in spec.request.countable() {
+            let devices = self.devices_of(task).filter(|device| device.resource == name);
+            let paths: Vec<&str> = devices.map(|device| &*device.path).collect();
+            env.extend(
+                (!paths.is_empty()).then(|| (format!("DEVICE_{}", name.replace('-', "_")), paths.join(","))),
+            );
+        }
+        for (name, port) in &task.record.ports {
+            env.insert(format!("PORT_{name}"), port.to_string());
+        }
+        // The job may have been scaled since the task was offered.
+        let listed = self.services.get(&spec.job).filter(|_| task.record.run > 0);
+        let own = [
+            ("COVEY_COUNT", listed.map_or(spec.count, |service| service.count).to_string()),
+            ("COVEY_ADDRESS", self.address_in_cell(task).unwrap_or(Ipv4Addr::LOCALHOST).to_string()),
+            ("COVEY_CELL", self.config.cell.clone()),
+            ("COVEY_OWNER", spec.job.owner.clone()),
+            ("COVEY_JOB", spec.job.name.clone()),
+            ("COVEY_INDEX", task.record.key.index.to_string()),
+            ("COVEY_GENERATION", task.record.generation.to_string()),
+            ("COVEY_NODE", self.config.node.name.clone()),
+            ("COVEY_GRACE_MS", spec.grace_ms.to_string()),
+        ];
+        env.extend(own.map(|(name, value)| (name.to_string(), value)));
+        env.extend(
+            task.lease.granted.map(|(token, _)| ("COVEY_FENCING_TOKEN".to_string(), token.to_string())),
+        );
+        env
     }
 }

@@ -1,8 +1,6 @@
 //! Runs the Raft core: collects proposals into batches, and restarts the core after a disk error, since
 //! openraft stops permanently at the first failed write.
 
-mod halt;
-
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use host::sync::send_if_changed;
@@ -20,16 +18,15 @@ use tokio::{
 };
 
 use crate::{
-    Batch, LedgerFile, LedgerView, ProposeError, Role, SendRpc, StateMachine, TokioTypeConfig,
+    Batch, Disk, DiskError, Halted, LedgerFile, LedgerView, ProposeError, Role, SendRpc, StateMachine,
+    TokioTypeConfig,
     core_call::{call_core, core_stopped},
-    generation,
+    generation::{self, Replacement},
     leadership::{Leadership, Timing, extends_promises, timed},
     network::RaftTransport,
     runtime::Ticks,
     state::log_limit::limit_log,
 };
-
-pub(crate) use self::halt::Halt;
 
 /// Limits of a batch. It always holds at least one request.
 const MAX_BATCH_ENTRIES: usize = 1024;
@@ -384,5 +381,67 @@ fn reply_to_proposers(waiting: Waiting, committed: Result<Vec<Answer>, ProposeEr
         let part = answers.as_mut().map(|answers| answers.by_ref().take(count).collect());
         // The proposer may be gone.
         let _ = reply.send(part.map_err(|e| e.clone()));
+    }
+}
+
+// Stops the Raft core while the daemon changes the cell generation.
+
+/// Asks the supervisor to stop the core.
+pub(crate) type Halt = oneshot::Sender<Result<Halted, ProposeError>>;
+
+impl RaftSupervisor {
+    /// Stops the core, and starts it again when the caller has replaced the log or has given up. After an error no core runs.
+    async fn halt(&mut self, caller: Halt, queue: &mut mpsc::Receiver<Request>) -> Result<(), ProposeError> {
+        self.setup.core.send_replace(None);
+        self.role_task.abort();
+        // The task was just aborted, so a cancellation error is expected.
+        let _ = (&mut self.role_task).await;
+        self.setup.role.send_replace(Role::Follower { leader: None });
+        // This fails only if the core panicked, in which case it has stopped anyway.
+        let _ = self.raft.shutdown().await;
+        // Reopening the file rejects any writes that the stopped core still has queued.
+        let logged = match self.reopen().await {
+            Ok(()) => self.on_disk(generation::replay).await,
+            Err(error) => Err(error),
+        };
+        let logged = match logged {
+            Ok(logged) => Arc::new(logged),
+            Err(error) => {
+                // The caller may have stopped waiting. The error is also returned to the supervisor.
+                let _ = caller.send(Err(error.clone()));
+                return Err(error);
+            }
+        };
+        let committed = self.setup.view.ledger();
+        let is_newer =
+            logged.cell_generation() == committed.cell_generation() && logged.applied > committed.applied;
+        let newest = if is_newer { logged } else { committed.clone() };
+        let (next, replacement) = oneshot::channel();
+        // If the caller is gone, `next` is dropped.
+        drop(caller.send(Ok(Halted { committed, newest, next })));
+        let Ok(Replacement { ledger, leads, done }) = replacement.await else { return self.restart().await };
+        let leader = leads.then_some(self.setup.node);
+        let replaced = async {
+            let changes = self.on_disk(move |file| generation::replacement(file, ledger, leader)).await?;
+            self.setup.file.write(changes).await?;
+            // Reject the queued proposals, which were meant for the old generation.
+            while let Ok(request) = queue.try_recv() {
+                // The proposer may have stopped waiting.
+                let _ = request.reply.send(Err(ProposeError::NotLeader { leader: None }));
+            }
+            self.restart().await
+        };
+        let replaced = replaced.await;
+        // The caller may have stopped waiting. The result is also returned to the supervisor.
+        let _ = done.send(replaced.clone());
+        replaced
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&LedgerFile) -> Result<T, DiskError> + Send + 'static,
+    ) -> Result<T, ProposeError> {
+        let file = self.setup.file.clone();
+        Ok(spawn_blocking(move || job(&file)).await.map_err(ProposeError::core)??)
     }
 }

@@ -2,7 +2,6 @@
 
 mod defaults;
 mod digests;
-mod domains;
 pub(crate) mod forecast;
 mod image_checks;
 mod image_volumes;
@@ -14,18 +13,27 @@ mod start;
 pub(crate) mod submit;
 mod watch;
 
-use agent_core::explain::documents;
+use agent_core::{
+    explain::{doctor::list_domains, documents},
+    network::{domains::Domains, services::ServiceList},
+};
 use agent_images::Images;
 use api::{
     calls,
     documents::{
+        Coverage,
         change::{StartedAll, SubmittedAll},
         diff::Diff,
         job::JobDetails,
     },
 };
+use host::clock;
 use ledger::Command;
-use model::{error::Refusal, ids::JobKey};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::JobKey,
+};
+use tokio::task::spawn_blocking;
 
 use self::{forecast::Question, submit::NewJobs};
 use crate::request::{
@@ -35,7 +43,7 @@ use crate::request::{
     context::{self, Context},
     encoded::Encoded,
     gather,
-    handler::StreamHandler,
+    handler::{Client, DirectHandler, Responded, StreamHandler},
     read::{self, Query, ReadHandler, list, record, status_unavailable},
     sink::Sink,
 };
@@ -250,5 +258,28 @@ impl ChangeHandler for calls::DeleteJob {
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let job = cx.key(&self.job);
         lifecycle::commit_change(cx, Command::Delete { job: job.clone() }, job, "deleted", "deleted it").await
+    }
+}
+
+// Lists the domains of jobs from this node's ledger.
+
+impl DirectHandler for calls::ListDomains {
+    type State = ();
+
+    async fn respond(self, cx: &Context<'_>, _: &(), _: Client<'_>) -> Responded<Self> {
+        cx.cell.catch_up().await;
+        let ledger = cx.cell.state();
+        let authority = cx.identity.identity().cell;
+        let reader = cx.stamp.principal.clone();
+        let now_ms = clock::now().wall_ms;
+        // This parses job documents, so it runs on a blocking thread.
+        let items = spawn_blocking(move || {
+            // The service list only tells whether the proxy is ready, which this response does not include.
+            let domains = Domains::of(&ledger, &ServiceList::default(), authority);
+            list_domains(&domains, now_ms, |owner| ledger.may_read(&reader, owner))
+        });
+        let items = items.await.map_err(|error| Refusal::new(ErrorCode::Internal, error, None))?;
+        let stale = !cx.cell.placer().is_some_and(|placer| cx.cell.peers.is_alive(placer));
+        Ok(documents::list(now_ms, Coverage { stale, ..Coverage::default() }, items))
     }
 }

@@ -2,8 +2,6 @@
 //! (`agent_core::place::lease`), it opens a session to the agent of each member, its own included, passes
 //! their messages to the core and executes the core's actions.
 
-mod actions;
-mod propose;
 mod stream;
 
 use std::{
@@ -12,12 +10,14 @@ use std::{
     time::Duration,
 };
 
-use agent_core::network::services::LocalServices;
-use agent_core::place::{
-    MAX_OPENING_SESSIONS, PlacerConfig, PlacerCore, PlacerEvent,
-    lease::{LeaderObservation, LeaseStep, PlacerLease},
-    mirror_events,
-    node_liveness::NodeLiveness,
+use agent_core::{
+    network::services::LocalServices,
+    place::{
+        MAX_OPENING_SESSIONS, PlacerAction, PlacerConfig, PlacerCore, PlacerEvent, last_count_change,
+        lease::{LeaderObservation, LeaseStep, PlacerLease},
+        mirror_events,
+        node_liveness::NodeLiveness,
+    },
 };
 use agent_member::{
     cell::{Acting, Cell, session::PlacerEnd, standby::is_large},
@@ -25,12 +25,19 @@ use agent_member::{
         node_handle::NodeHandle,
         placer_handle::{PlacerHandle, PlacerMsg},
     },
-    journal::Journal,
+    journal::{Journal, of_cell, of_job},
     retry::Retry,
+    silent_machine,
 };
+use api::EventRecord;
 use gossip::peer::Members;
-use host::{clock, sync::locked, ticks::next_tick};
-use ledger::{Answer, Command, Member};
+use host::{
+    blocking::without_stalling,
+    clock,
+    sync::locked,
+    ticks::{instant_at, next_tick},
+};
+use ledger::{Answer, Command, Entry, GangEnd, Ledger, Member, UpdateStep};
 use model::{
     ids::{Activation, NodeId},
     util::shared_map::SharedMap,
@@ -474,4 +481,200 @@ fn gather_timeout_ms(cell: &Cell) -> u64 {
 /// The pause after a plan that began at this time and has just ended.
 fn plan_pause(begun: Instant) -> Duration {
     (begun.elapsed() * 3).min(MAX_PLAN_PAUSE)
+}
+
+// The entries that the placer's core proposes.
+
+impl PlacerLoop {
+    /// Proposes an entry. If that fails, or is skipped to back off, the core proposes it again.
+    fn propose(&self, command: Command) {
+        if locked(&self.commits).should_skip(clock::now().mono_ms) {
+            return;
+        }
+        if matches!(&command, Command::Leases(changes) if !changes.granted.is_empty())
+            && self.may_be_outdated()
+        {
+            return;
+        }
+        if let Command::Mirror(step) = &command {
+            tracing::debug!(volume = %step.key, change = ?step.change, "the placer proposes a step of a mirror");
+        }
+        let event = match command {
+            Command::Thaw { .. } => Some(of_cell("thawed", "the freeze has expired".into())),
+            _ => self.failed_update(&command).or_else(|| self.ended_attempt(&command)),
+        };
+        let entry = Entry::new(None, clock::now().wall_ms, command);
+        let ledger = self.cell.ledger.clone();
+        let journal = self.journal.clone();
+        let commits = self.commits.clone();
+        tokio::spawn(async move {
+            match (ledger.propose(&entry).await, event) {
+                (Ok(Answer::Done { changed: true, .. }), Some(event)) => journal.add(event),
+                (Ok(Answer::Done { changed: true, .. }), None) => {
+                    count_changes(&ledger.state(), &entry).into_iter().for_each(|event| journal.add(event));
+                }
+                (Ok(_), _) => {}
+                (Err(error), _) => {
+                    let mut commits = locked(&commits);
+                    if !commits.is_failing() {
+                        tracing::warn!("cannot commit the placer's entry yet: {error}");
+                    }
+                    // The core has its own timers, so the pause takes effect through `should_skip`.
+                    let _ = commits.failed(error);
+                }
+            }
+        });
+    }
+
+    /// Whether the cell may have been recovered without this node (PROTOCOL unheard-nodes). A member that has
+    /// a session with this placer cannot have recovered it.
+    fn may_be_outdated(&self) -> bool {
+        self.roster.keys().any(|node| !self.obeys(node) && self.cell.may_have_recovered(*node))
+    }
+
+    fn obeys(&self, node: &NodeId) -> bool {
+        self.sessions.get(node).is_some_and(|link| link.open.is_some())
+    }
+
+    /// Returns the event to record if the command stops a gang before it has succeeded.
+    fn ended_attempt(&self, command: &Command) -> Option<EventRecord> {
+        let Command::StepUpdate { uid, step: UpdateStep::EndAttempt { attempt, end, .. }, .. } = command
+        else {
+            return None;
+        };
+        if matches!(**end, GangEnd::Succeeded { .. }) {
+            return None;
+        }
+        let job = self.core.view()?.0.by_uid(*uid)?;
+        let text = format!("attempt {} of the gang ended because {end}", attempt.saturating_add(1));
+        Some(of_job("gang_stopped", &job.key, text))
+    }
+
+    /// Returns the event to record if the command rolls back or halts an update.
+    fn failed_update(&self, command: &Command) -> Option<EventRecord> {
+        let Command::StepUpdate { uid, step, .. } = command else { return None };
+        let (kind, what, reason) = match step {
+            UpdateStep::GoBack { reason, .. } => ("rolled_back", "was rolled back", reason),
+            UpdateStep::Halt { reason, .. } => ("update_halted", "is halted", reason),
+            _ => return None,
+        };
+        let job = self.core.view()?.0.by_uid(*uid)?;
+        let version = job.record.open_update()?.to.number;
+        Some(of_job(kind, &job.key, format!("the update to version {version} {what}: {reason}")))
+    }
+}
+
+/// Returns an event for each count that an applied entry has changed. The ledger may have granted less than was proposed.
+fn count_changes(ledger: &Ledger, entry: &Entry) -> Vec<EventRecord> {
+    let Command::Autoscale { jobs } = &entry.command else { return Vec::new() };
+    let events = jobs.iter().filter_map(|proposal| {
+        let (key, record) = ledger.job_by_uid(proposal.uid)?;
+        let change = record.current_count?.change?;
+        let text = last_count_change(record)?;
+        (change.at_ms == entry.at_ms).then(|| of_job("autoscaled", key, text))
+    });
+    events.collect()
+}
+
+// Runs the placer's core and executes its actions, without delaying Raft's messages (PROTOCOL paced-orders).
+
+/// The quorum check interval while no quorum responds.
+const NO_QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// The number of nodes that get their orders before the placer waits for the transport to catch up.
+const NODES_PER_BURST: usize = 64;
+
+/// Each node's orders, in the sequence in which the core issued them.
+type Orders = BTreeMap<NodeId, Vec<ToAgent>>;
+
+impl PlacerLoop {
+    async fn event(&mut self, event: PlacerEvent) {
+        self.events(vec![event]).await;
+    }
+
+    /// Passes events to the core, and sends its orders.
+    async fn events(&mut self, events: Vec<PlacerEvent>) {
+        if events.is_empty() || !self.await_quorum().await {
+            return;
+        }
+        for (sent, (node, orders)) in self.handle(events).into_iter().enumerate() {
+            if sent > 0 && sent.is_multiple_of(NODES_PER_BURST) {
+                self.cell.peers.transport().catch_up().await;
+            }
+            // The lease may have expired during the plan or the last burst.
+            if sent.is_multiple_of(NODES_PER_BURST) && !self.await_quorum().await {
+                return;
+            }
+            self.send(node, orders);
+        }
+    }
+
+    /// Makes an active placer wait until a quorum has responded recently, because it must not send orders without
+    /// one. Returns `false` if the placer has stepped down instead.
+    async fn await_quorum(&mut self) -> bool {
+        while self.lease.activation().is_some() && !self.lease.is_active(&self.observe_leader()) {
+            if let Some(LeaseStep::Deactivate) = self.lease.update(&self.observe_leader()) {
+                self.deactivate();
+                return false;
+            }
+            tokio::time::sleep(NO_QUORUM_CHECK_INTERVAL).await;
+        }
+        true
+    }
+
+    fn deactivate(&mut self) {
+        // Commands that are still in the streams are dropped with them.
+        for link in std::mem::take(&mut self.sessions).into_values() {
+            link.task.abort();
+        }
+        self.redials.clear();
+        self.wake = None;
+        self.journal.node("placer", "no longer acts as the placer".to_string());
+        self.handle(vec![PlacerEvent::Deposed]);
+    }
+
+    /// Runs the core, and executes all its actions but the orders.
+    fn handle(&mut self, events: Vec<PlacerEvent>) -> Orders {
+        if self.lease.activation().is_some() {
+            silent_machine::probe_dead(&events, &self.cell, &self.tell);
+        }
+        let _span =
+            tracing::debug_span!("plan", ledger = self.cell.state().applied, events = events.len()).entered();
+        let mut orders = Orders::new();
+        for action in self.run_core(events) {
+            match action {
+                PlacerAction::Send { node, message } => orders.entry(node).or_default().push(message),
+                PlacerAction::CloseSession { node, session } => {
+                    if let Some(link) = self.sessions.get_mut(&node)
+                        && link.open.take_if(|(open, _)| *open == session).is_some()
+                    {
+                        self.drop_link(node);
+                    }
+                }
+                PlacerAction::Propose(command) => self.propose(command),
+                PlacerAction::ViewChanged => self.changed.send_modify(|n| *n += 1),
+                PlacerAction::SetTimer { mono_ms } => self.wake = Some(instant_at(mono_ms)),
+            }
+        }
+        for (node, messages) in &orders {
+            tracing::debug!(%node, count = messages.len(), "the plan has orders");
+        }
+        orders
+    }
+
+    /// A plan for a large cell can outlast the lease. A worker that is busy for so long may hold up all timers of
+    /// the runtime, and with them Raft's heartbeats, even if the other workers are idle.
+    fn run_core(&mut self, events: Vec<PlacerEvent>) -> Vec<PlacerAction> {
+        let may_take_long = self.lease.activation().is_some() && is_large(&self.cell.state());
+        let run = || self.core.handle_all(clock::now(), events);
+        if may_take_long { without_stalling(run) } else { run() }
+    }
+
+    fn send(&self, node: NodeId, orders: Vec<ToAgent>) {
+        let Some(Link { open: Some((session, outbox)), .. }) = self.sessions.get(&node) else { return };
+        for order in orders.into_iter().filter(|order| order.session == *session) {
+            // If the session has ended, the core is about to learn that, and the next session starts with a full
+            // report.
+            let _ = outbox.send(Box::new(order));
+        }
+    }
 }

@@ -9,7 +9,6 @@ pub(crate) mod images;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
 pub(crate) mod observe;
-mod progress;
 mod table;
 pub(crate) mod tasks;
 mod units;
@@ -23,6 +22,7 @@ use std::{
 };
 
 use api::documents::{Coverage, List};
+use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -75,7 +75,6 @@ pub(crate) use self::{
         whatif::{more, whatif},
         why::{diagnosis, fit, rollback_note, why, why_job, why_no_tasks},
     },
-    progress::bar,
     tasks::{
         copy::copied,
         task::{task, tasks},
@@ -282,6 +281,18 @@ pub(crate) fn full_name(owner: &str, job: &str, index: Option<u32>) -> String {
 /// Formats a task given as `OWNER/JOB/INDEX`, omitting the owner if that is the current user.
 fn task_name(task: &str) -> String {
     task.split_once('/').map_or_else(|| text(task), |(owner, rest)| full_name(owner, rest, None))
+}
+
+// Progress on stderr.
+
+/// Creates a progress bar without a length from the indicatif template `shape`. It is drawn only on a
+/// terminal.
+pub(crate) fn bar(shape: &str) -> ProgressBar {
+    let bar = ProgressBar::new(0);
+    if let Ok(style) = ProgressStyle::with_template(shape) {
+        bar.set_style(style);
+    }
+    bar
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ mod invitation;
 mod network;
 pub(crate) mod package;
 mod service;
-mod tolerance;
 
 use std::{
     env, fs,
@@ -31,6 +30,7 @@ use api::{
     calls,
     documents::{
         List,
+        cell::tolerance::Tolerance,
         node::{Node, NodeState},
     },
 };
@@ -53,7 +53,7 @@ use model::{
     ids::CellId,
 };
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::{config_file::CONFIG, invitation::Waiting, service::Service};
 use super::agent;
@@ -117,7 +117,7 @@ pub(crate) async fn join(args: Join, out: &Output) -> Result<(), Failure> {
         None => args::Agent { join: members, token: Some(token.to_string()), ..options(&args.machine) },
     };
     let (identity, node, session) = set_up(options, &args.machine, Some(&token.cell), waiting).await?;
-    let tolerance = tolerance::wait_until_settled(&session).await;
+    let tolerance = wait_until_settled(&session).await;
     let problem = network::check(&node, &session).await;
     let mut text = greeting(&identity, node.addr.as_deref().unwrap_or_default());
     if let Some(tolerance) = &tolerance {
@@ -352,6 +352,54 @@ fn conflict(message: impl std::fmt::Display, hint: &str) -> Failure {
 
 fn io_error(what: &'static str, path: &Path, source: std::io::Error) -> Failure {
     agent::failure(AgentError::Io { what, path: path.into(), source })
+}
+
+// The last step of `covey join`: waiting until the cell can survive the failures that its new size allows.
+
+/// A cell usually settles within three seconds.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest time between two lines of progress, and before the first.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Waits until the cell has settled, and returns its last known tolerance. A timeout is only a warning,
+/// because the node has joined. Returns `None` if this node is a worker or its agent did not respond.
+async fn wait_until_settled(session: &Session) -> Option<Tolerance> {
+    let mut last = None;
+    if timeout(TIMEOUT, poll(session, &mut last)).await.is_err() {
+        say!(
+            "covey: warning: this node has joined, but the cell has not settled within {} s. Check `covey cell show` before you \
+             take a node down; `covey cell doctor` looks for the cause",
+            TIMEOUT.as_secs()
+        );
+    }
+    last
+}
+
+/// Returns when the cell has settled. `last` always has the newest response.
+async fn poll(session: &Session, last: &mut Option<Tolerance>) {
+    let mut shown = String::new();
+    let mut shown_at = Instant::now();
+    loop {
+        let progress = match session.read(calls::ShowCell {}).await.map(|cell| cell.document) {
+            Ok(cell) => {
+                *last = cell.tolerance;
+                let Some(tolerance) = last.as_ref().filter(|tolerance| !tolerance.settled) else { return };
+                let gaps: Vec<&str> = tolerance.missing.iter().map(|gap| gap.text.as_str()).collect();
+                gaps.join("; ")
+            }
+            Err(error) => {
+                *last = None;
+                error.to_string()
+            }
+        };
+        if progress != shown && shown_at.elapsed() >= PROGRESS_INTERVAL {
+            say!("covey: waiting for the cell to settle: {}", printable(&progress));
+            shown = progress;
+            shown_at = Instant::now();
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 #[cfg(test)]

@@ -4,13 +4,14 @@
 //! the queued writes, and then syncs the local disk. Meanwhile the connection's thread waits for the secondary.
 //! Whichever finishes last responds to the kernel. No thread waits for the network while it holds the lock.
 
-mod connection;
 mod served;
 
 use std::{
     collections::BTreeMap,
     fs::File,
     io,
+    net::{Shutdown, TcpStream},
+    os::fd::AsFd as _,
     sync::{Arc, OnceLock},
     thread,
     time::{Duration, Instant},
@@ -18,19 +19,25 @@ use std::{
 
 use fuser::{Errno, Notifier, ReplyEmpty};
 use mirror_core::{
-    Action, FlushId, PairRequest, Primary, SILENCE_MS, TICK_MS, VerificationMode, VerificationState,
+    Action, FlushId, LinkId, PairRequest, Primary, Request, SILENCE_MS, TICK_MS, VerificationMode,
+    VerificationState,
 };
 use model::{ids::NodeId, mirror::PairChange};
-use parking_lot::{Condvar, Mutex};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use surprise::Surprise;
+use sys::syslog;
 
-use self::connection::Connection;
-pub(crate) use self::served::mount;
 use crate::{
     control::{Controlled, Published},
     disk::{Disk, Storage},
     exit,
+    frames::{Inbox, Outbox},
+    handshake,
     orders::{End, Endpoint, Orders, Role, Status, Verification},
 };
+
+pub(crate) use self::served::mount;
 
 /// How long a flush waits for the ledger while no agent calls. The agent itself may be stuck behind that flush.
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
@@ -260,5 +267,122 @@ impl Controlled for Shell {
         let timeout = Duration::from_millis(SILENCE_MS);
         self.progress.wait_while_for(&mut state, |state| state.core.end().is_none(), timeout);
         Ok(())
+    }
+}
+
+// The connection to the secondary. One thread connects and reads the responses. Another sends what the socket
+// could not take at once.
+
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+
+/// An authenticated connection, which ends when this is dropped.
+struct Connection {
+    id: LinkId,
+    stream: Arc<TcpStream>,
+    outbox: Outbox,
+}
+
+impl Connection {
+    fn queue(&mut self, request: Request) {
+        if self.outbox.push(request).is_err() {
+            self.close();
+        }
+    }
+
+    fn send(&mut self) {
+        if self.outbox.send(&self.stream).is_err() {
+            self.close();
+        }
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.outbox.is_due()
+    }
+
+    /// Wakes both threads. The reading one then tells the core.
+    fn close(&mut self) {
+        // This fails only if the connection has ended already.
+        let _ = self.stream.shutdown(Shutdown::Both);
+        self.outbox = Outbox::default();
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl State {
+    /// The endpoint, unless it is that of a former secondary.
+    fn target(&self) -> Option<(NodeId, Endpoint)> {
+        self.endpoint.filter(|(node, _)| Some(*node) == self.core.pair().secondary)
+    }
+}
+
+impl Shell {
+    fn keep_connected(&self) -> ! {
+        let mut link = LinkId(0);
+        let mut state = self.state.lock();
+        loop {
+            let Some((node, endpoint)) = state.target() else {
+                self.new_orders.wait(&mut state);
+                continue;
+            };
+            link.0 += 1;
+            let result = MutexGuard::unlocked(&mut state, || {
+                handshake::connect(&endpoint).map(|stream| self.converse(link, node, &Arc::new(stream)))
+            });
+            if state.target() == Some((node, endpoint)) {
+                let address = endpoint.address;
+                state.connect_problem = result
+                    .err()
+                    .map(|error| format!("cannot connect to the secondary at {address}: {error}"));
+                self.new_orders.wait_for(&mut state, RECONNECT_PAUSE);
+            }
+        }
+    }
+
+    /// Returns when the connection has ended.
+    fn converse(&self, id: LinkId, node: NodeId, stream: &Arc<TcpStream>) {
+        self.step(|state| {
+            state.connect_problem = None;
+            state.connection = Some(Connection { id, stream: stream.clone(), outbox: Outbox::default() });
+            state.core.connected(id, node);
+        });
+        let mut inbox = Inbox::new(&**stream);
+        let error = loop {
+            match inbox.response() {
+                Ok(response) => self.step(|state| state.core.receive(id, response)),
+                Err(error) => break error,
+            }
+        };
+        static ENDED: Surprise = Surprise::new(syslog::warn);
+        ENDED.warn(format_args!("the connection to the secondary on node {node} has ended: {error}"));
+        self.step(|state| state.core.disconnected(id));
+    }
+
+    fn step(&self, event: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        event(&mut state);
+        self.settle(&mut state);
+        // A resync would otherwise take the lock again before a waiting write has woken up.
+        MutexGuard::unlock_fair(state);
+    }
+
+    fn send_backlog(&self) -> ! {
+        let mut state = self.state.lock();
+        loop {
+            let Some(connection) = state.connection.as_ref().filter(|connection| connection.has_backlog())
+            else {
+                self.backlog.wait(&mut state);
+                continue;
+            };
+            let stream = connection.stream.clone();
+            let mut writable = [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)];
+            // An interrupted wait only leads to an early attempt.
+            let _ = MutexGuard::unlocked(&mut state, || poll(&mut writable, PollTimeout::NONE));
+            self.settle(&mut state);
+        }
     }
 }

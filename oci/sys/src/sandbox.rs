@@ -14,15 +14,14 @@ mod files;
 mod filter;
 mod mounts;
 mod processor;
-mod status;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt::Display, io};
+use std::{fmt::Display, fs, io};
 
 pub use caps::Capability;
 
-pub use self::{calls::Calls, files::Paths, status::Status};
+pub use self::{calls::Calls, files::Paths};
 
 /// What a process may still do. By default, it can only compute and use the descriptors that it has.
 #[derive(Debug, Clone, Copy, Default)]
@@ -61,4 +60,38 @@ pub fn become_io_flusher() {
 
 fn failed<E: Display>(what: &'static str) -> impl FnOnce(E) -> io::Error {
     move |why| io::Error::other(format!("cannot {what}: {why}"))
+}
+
+// Reads from the kernel how a process is confined.
+
+/// The fields `CapEff`, `CapPrm`, `NoNewPrivs` and `Seccomp` of `/proc/PID/status`.
+#[derive(Debug, Clone, Copy)]
+pub struct Status {
+    effective: u64,
+    permitted: u64,
+    no_new_privileges: bool,
+    has_filter: bool,
+}
+
+impl Status {
+    /// Returns `None` if the process does not exist.
+    pub fn of(pid: impl Display) -> Option<Status> {
+        let text = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        let field = |name: &str| {
+            let value = text.lines().find_map(|line| line.strip_prefix(name))?;
+            u64::from_str_radix(value.trim(), 16).ok()
+        };
+        Some(Status {
+            effective: field("CapEff:")?,
+            permitted: field("CapPrm:")?,
+            no_new_privileges: field("NoNewPrivs:")? == 1,
+            has_filter: field("Seccomp:")? == 2,
+        })
+    }
+
+    /// Whether the process has a filter, cannot gain privileges, and has no capability beyond `allowed`.
+    pub fn is_confined_to(&self, allowed: &[Capability]) -> bool {
+        let others = (self.effective | self.permitted) & !capabilities::mask(allowed);
+        others == 0 && self.no_new_privileges && self.has_filter
+    }
 }

@@ -5,26 +5,23 @@ mod deploy;
 mod devices;
 mod docker_socket;
 mod files;
-mod gpu_options;
-mod hooks;
 mod mounts;
-mod networks;
 mod nfs;
 mod ports;
 mod process;
 pub(crate) mod sidecars;
 mod traefik;
-mod unsupported;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
+use self::process::{pairs, words};
 use crate::{
     Build, Disk, Facts, HeldVolume, Job,
     message::{Message, Place, Result},
     paths::{self, NodePath, PATHS_KEY, PER_NODE},
-    units::{self, label},
+    units::{self, label, literal},
     variables::Variables,
     yaml::{Data, Node},
 };
@@ -248,7 +245,7 @@ impl<'a> Service<'a> {
             // This only permits other services to join the namespace.
             "ipc" if node.text()? == "shareable" => {}
             "platform" => self.platform(node)?,
-            _ => project.notes.extend(unsupported::check_unsupported_key(key, node)?),
+            _ => project.notes.extend(check_unsupported_key(key, node)?),
         }
         Ok(())
     }
@@ -264,7 +261,7 @@ impl<'a> Service<'a> {
         self.environment(project)?;
         self.restart(project)?;
         self.reservations()?;
-        gpu_options::note_ignored(node, project)?;
+        note_ignored(node, project)?;
         let own: Vec<&Node> =
             [project.top, node].into_iter().filter_map(|node| node.get("x-covey")).collect();
         own.iter().try_for_each(|keys| self.override_keys(&mut Vec::new(), keys))?;
@@ -457,5 +454,218 @@ fn to_json_value(node: &Node, as_text: bool) -> Value {
         Data::Map(entries) => {
             entries.iter().map(|(key, node)| (key.clone(), to_json_value(node, key == "mode"))).collect()
         }
+    }
+}
+
+// Notes about the options of a GPU request that covey ignores.
+
+fn note_ignored(service: &Node, project: &mut Project<'_>) -> Result {
+    let reserved = || service.get("deploy")?.get("resources")?.get("reservations")?.get("devices");
+    for requests in service.get("gpus").into_iter().chain(reserved()) {
+        for request in requests.items()?.iter().filter(|request| request.as_text().is_none()) {
+            note_gpu_options(request, project)?;
+        }
+    }
+    Ok(())
+}
+
+fn note_gpu_options(request: &Node, project: &mut Project<'_>) -> Result {
+    for (key, node) in request.keys()? {
+        let is_honoured = match key {
+            "count" => true,
+            "driver" => node.text()? == "nvidia",
+            "capabilities" => node.items()?.iter().any(|item| item.as_text() == Some("gpu")),
+            _ => false,
+        };
+        if !is_honoured {
+            project
+                .note(&node.at, format!("`{key}` has no effect here: covey chooses among the node's GPUs"));
+        }
+    }
+    Ok(())
+}
+
+// Converts `post_start` and `pre_stop` into processes of the task.
+
+const HOOK_KEYS: [&str; 5] = ["command", "user", "privileged", "working_dir", "environment"];
+
+impl Service<'_> {
+    /// `kind` is the Compose key, which is also the kind of the processes.
+    fn hooks(&mut self, kind: &str, node: &Node, project: &mut Project<'_>) -> Result {
+        for (index, hook) in node.items()?.iter().enumerate() {
+            project.note_unknown_keys(kind, hook, &HOOK_KEYS)?;
+            if hook.flag_of("privileged")? == Some(true) && !self.is_privileged() {
+                let hint = "give the service what the hook needs with `cap_add`";
+                return hook.at.refuse("covey cannot run a hook with `privileged`", hint);
+            }
+            let name = format!("{}-{}", kind.replace('_', "-"), index + 1);
+            let command = words(hook.need("command")?)?;
+            let mut process = json!({"name": name, "kind": kind, "command": command});
+            if let Some(user) = hook.text_of("user")?.filter(|text| !text.is_empty()) {
+                process["user"] = json!(user);
+            }
+            if let Some(directory) = hook.text_of("working_dir")?.filter(|text| !text.is_empty()) {
+                process["workdir"] = json!(directory);
+            }
+            if let Some(environment) = hook.get("environment") {
+                for (variable, value, _) in pairs(environment, &project.variables)? {
+                    process["env"][variable] = json!(literal(&value));
+                }
+            }
+            self.push(&["task", "process"], process, &hook.at);
+        }
+        Ok(())
+    }
+}
+
+// Service keys that have no equivalent in a job.
+
+/// Keys that can be ignored without breaking the container, each with what covey does instead.
+const NO_EFFECT: [(&str, &str); 6] = [
+    ("attach", "`covey logs` shows the output of a service"),
+    (
+        "pull_policy pull_refresh_after",
+        "an image is pulled if no node has it, with `always`, or by `covey image pull`",
+    ),
+    ("external_links", "other jobs are reached by their names"),
+    (
+        "memswap_limit mem_swappiness oom_kill_disable oom_score_adj cpu_shares cpu_count cpu_percent \
+         cpu_rt_runtime cpu_rt_period cpuset blkio_config storage_opt",
+        "covey has `cpus`, `mem_limit` and `mem_reservation`, and measures what a task needs",
+    ),
+    ("develop", "`covey run` again sends what has changed"),
+    (
+        "annotations label_file domainname mac_address cgroup cgroup_parent isolation credential_spec userns_mode",
+        "",
+    ),
+];
+
+/// Keys that a container depends on but covey does not support, each with an alternative.
+const IMPOSSIBLE: [(&str, &str); 5] = [
+    ("pid ipc uts", "every task has its own; `[[task.process]]` runs several programs in one task"),
+    ("runtime", "covey is its own runtime; `gpus` asks for a GPU"),
+    ("device_cgroup_rules", "name the devices in `devices`"),
+    ("use_api_socket", "covey runs containers without Docker"),
+    ("provider models", "run it as a service with an `image`"),
+];
+
+/// Returns a note for a key that has no effect, or `None` if its value matches what covey does anyway.
+///
+/// # Errors
+/// Fails if the key is unknown or requires something that covey cannot do.
+fn check_unsupported_key(key: &str, node: &Node) -> Result<Option<Message>> {
+    let find = |table: &[(&str, &'static str)]| {
+        table.iter().find(|(keys, _)| keys.split_whitespace().any(|known| known == key)).map(|(_, way)| *way)
+    };
+    let is_usual = matches!(node.as_text(), Some("false" | "" | "private" | "runc"));
+    match (find(&NO_EFFECT), find(&IMPOSSIBLE)) {
+        (None, None) => {
+            let hint = "check the spelling; keys of a job file belong below `x-covey:`";
+            node.at.refuse(format!("`{key}` is not a key of a Compose service"), hint)
+        }
+        _ if is_usual => Ok(None),
+        (Some(""), _) => Ok(Some(node.at.says(format!("`{key}` has no effect here")))),
+        (Some(way), _) => Ok(Some(node.at.says(format!("`{key}` has no effect here: {way}")))),
+        (_, Some(way)) => node.at.refuse(format!("covey does not support `{key}`"), way),
+    }
+}
+
+// The networks of a service, which decide what it can connect to.
+
+/// The network of a service that lists none. It needs no definition.
+const DEFAULT: &str = "default";
+
+/// An entry of the top-level `networks`.
+struct Network {
+    /// The name in a job's `networks`. It begins with `/` if other stacks of the owner can join the network.
+    name: String,
+    is_internal: bool,
+}
+
+impl Project<'_> {
+    fn network(&mut self, key: &str, at: &Place) -> Result<Network> {
+        let node = match self.definition("networks", key, at) {
+            Err(_) if key == DEFAULT => return Ok(Network { name: key.to_owned(), is_internal: false }),
+            found => found?,
+        };
+        self.note_unknown_keys("networks", node, &["name", "external", "internal", "driver", "attachable"])?;
+        if let Some(driver) = node.get("driver")
+            && !["bridge", "overlay"].contains(&driver.text()?)
+        {
+            self.note(&driver.at, "`networks.driver` has no effect here: tasks use the cell's network");
+        }
+        let external_name = match node.get("external") {
+            None => None,
+            // Older files write `external: { name: NAME }`.
+            Some(external) if external.as_text().is_none() => Some(external.text_of("name")?.unwrap_or(key)),
+            Some(external) => external.flag()?.then_some(key),
+        };
+        let shared_name = node.text_of("name")?.filter(|name| !name.is_empty()).or(external_name);
+        Ok(Network {
+            name: shared_name.map_or_else(|| key.to_owned(), |name| format!("/{name}")),
+            is_internal: node.flag_of("internal")?.unwrap_or(false),
+        })
+    }
+}
+
+impl Service<'_> {
+    /// Converts the service's `networks`, or joins the default network if it lists none.
+    fn networks(&mut self, project: &mut Project<'_>) -> Result {
+        let service = self.node;
+        let listed = service.get("networks");
+        let at = &listed.unwrap_or(service).at;
+        let mut networks = Vec::new();
+        if let Some(listed) = listed {
+            for (key, options) in listed.entries()? {
+                self.network_options(options, project)?;
+                networks.push(project.network(key, &options.at)?);
+            }
+        }
+        if self.job.document["task"]["network"] != "private" {
+            if networks.is_empty() {
+                return Ok(());
+            }
+            return at
+                .refuse("a service cannot have both `networks` and `network_mode`", "remove one of them");
+        }
+        if networks.is_empty() {
+            networks.push(project.network(DEFAULT, at)?);
+        }
+        if networks.iter().all(|network| network.is_internal) {
+            self.set(&["internal"], true, at);
+        }
+        if networks.iter().any(|network| network.name != DEFAULT) {
+            for network in networks {
+                self.push(&["networks"], network.name, at);
+            }
+        }
+        Ok(())
+    }
+
+    fn network_options(&mut self, options: &Node, project: &mut Project<'_>) -> Result {
+        if let Some(fixed) = options.get("ipv4_address").or(options.get("ipv6_address")) {
+            let hint = format!(
+                "addresses depend on the node: remove it, and let the others use the name {}",
+                self.name
+            );
+            return fixed.at.refuse("covey cannot give a task a fixed address", hint);
+        }
+        project.note_unknown_keys("networks", options, &["aliases"])?;
+        for alias in options.items_of("aliases")? {
+            self.aliases.insert(alias.text()?.to_lowercase(), alias.at.clone());
+        }
+        Ok(())
+    }
+
+    fn network_mode(&mut self, node: &Node) -> Result {
+        match node.text()? {
+            "" | "bridge" | "default" => {}
+            mode @ ("host" | "none") => self.set(&["task", "network"], mode, &node.at),
+            other => {
+                let hint = "use bridge, host, none or service:NAME";
+                return node.at.refuse(format!("covey does not support `network_mode: {other}`"), hint);
+            }
+        }
+        Ok(())
     }
 }

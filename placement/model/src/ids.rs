@@ -2,17 +2,14 @@
 //!
 //! The ids of nodes, jobs and tasks are serialized as text, so that they can be keys of JSON maps.
 
-mod task_principal;
-mod token_principal;
+use std::{fmt, str::FromStr};
 
 use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_with::{DeserializeFromStr, SerializeDisplay};
 use sha2::{Digest, Sha256};
-use std::{fmt, str::FromStr};
 
-pub use self::{task_principal::fingerprint, token_principal::TokenPrincipal};
 use crate::util::text::hex;
 
 /// The text is not a valid identifier, name or amount.
@@ -220,4 +217,104 @@ pub struct Activation {
 pub struct Version {
     pub cell: u64,
     pub number: u64,
+}
+
+// The principal of an API token, written `NAME@OWNER#ID`. No user can have such a name (PROTOCOL api-token).
+
+/// The parts of an API token's principal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TokenPrincipal<'a> {
+    pub name: &'a str,
+    pub owner: &'a str,
+    /// A prefix of the token's hash, which tells the token from an earlier one of the same name.
+    pub id: &'a str,
+}
+
+impl From<TokenPrincipal<'_>> for Principal {
+    fn from(token: TokenPrincipal<'_>) -> Principal {
+        Principal(format!("{}@{}#{}", token.name, token.owner, token.id))
+    }
+}
+
+impl Principal {
+    /// Parses an API token's principal. Returns `None` for a user or a task.
+    pub fn api_token(&self) -> Option<TokenPrincipal<'_>> {
+        let (name, rest) = self.0.split_once('@')?;
+        let (owner, id) = rest.split_once('#')?;
+        Some(TokenPrincipal { name, owner, id })
+    }
+
+    /// Whether the principal is an API token.
+    pub fn is_api_token(&self) -> bool {
+        self.api_token().is_some()
+    }
+}
+
+// The principal of a task with an identity, written `OWNER/JOB/INDEX#UID#RIGHTS`. No user can have such a
+// name, so code that is unaware of tasks treats it as an unknown user and never as the owner
+// (PROTOCOL task-principal).
+
+/// The parsed parts of a task's principal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TaskPrincipal<'a> {
+    pub job: JobKey,
+    pub uid: Uid,
+    /// The [`fingerprint`] of the rights that the task was started with.
+    pub rights: &'a str,
+}
+
+/// Returns the first 64 bits of the SHA-256 hash of `rights`, in hex. The rights must be sorted.
+pub fn fingerprint<'a>(rights: impl IntoIterator<Item = &'a String>) -> String {
+    let mut hash = Sha256::new();
+    for right in rights {
+        hash.update((right.len() as u64).to_be_bytes());
+        hash.update(right);
+    }
+    hex(&hash.finalize()[..8])
+}
+
+impl Principal {
+    /// The maximum length of a principal.
+    pub const MAX_BYTES: usize = 256;
+
+    /// The principal of a task whose `identity` lists these rights. They must be sorted.
+    pub fn of_task<'a>(job: &JobKey, task: TaskKey, rights: impl IntoIterator<Item = &'a String>) -> Self {
+        Principal(format!("{job}/{}#{}#{}", task.index, task.uid, fingerprint(rights)))
+    }
+
+    /// Whether the principal is a task rather than a user.
+    pub fn is_task(&self) -> bool {
+        self.0.contains('/')
+    }
+
+    /// Returns the name that the principal acts under: a user's own name, or the owner of a task or an API token.
+    pub fn owner(&self) -> &str {
+        if let Some(token) = self.api_token() {
+            return token.owner;
+        }
+        self.0.split_once('/').map_or(&self.0, |(owner, _)| owner)
+    }
+
+    /// Returns the display name, such as `ann`, `ci@ann` or `ann/controller/0`.
+    pub fn name(&self) -> &str {
+        self.0.split_once('#').map_or(&self.0, |(name, _)| name)
+    }
+
+    /// Returns the account that limits are charged to. All of an owner's tasks share one account, which is
+    /// separate from the owner's own (PROTOCOL task-principal).
+    pub fn account(&self) -> Principal {
+        if self.is_task() { Principal(format!("{}/*", self.owner())) } else { Principal(self.name().into()) }
+    }
+
+    /// Parses a task's principal. Returns `None` if the principal is not a task or is malformed.
+    pub fn task(&self) -> Option<TaskPrincipal<'_>> {
+        let (owner, rest) = self.0.split_once('/')?;
+        let (name, rest) = rest.split_once('/')?;
+        let (uid, rights) = rest.split_once('#')?.1.split_once('#')?;
+        Some(TaskPrincipal {
+            job: JobKey { owner: owner.into(), name: name.into() },
+            uid: uid.parse().ok()?,
+            rights,
+        })
+    }
 }

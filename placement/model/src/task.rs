@@ -1,9 +1,6 @@
 //! Tasks, each of which is one index of a job: their states, specifications and exit statuses.
 
-mod from_job;
 pub mod gang;
-mod in_alloc;
-mod oom;
 pub mod symptom;
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
@@ -11,17 +8,18 @@ use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use self::symptom::Symptom;
-pub use self::{in_alloc::InAlloc, oom::OomKills};
+use self::{gang::Attempt, symptom::Symptom};
 use crate::{
     ceilings::NodeCeilings,
-    ids::{Generation, JobKey, TaskKey, Version},
+    ids::{Generation, JobKey, TaskKey, Uid, Version},
     image::Pinned,
     job::{
-        Band, Check, DEFAULT_SETTLE_MS, DEFAULT_WATCH_MS, Health, Kind, container::Container, update::Gate,
+        Band, Check, DEFAULT_SETTLE_MS, DEFAULT_WATCH_MS, Health, Job, Kind, UnresolvedImage,
+        container::Container, update::Gate,
     },
+    obstacle::format_amount,
     preemption::Victim,
-    resources::Resources,
+    resources::{MEMORY, Resources},
     sizing::Sizing,
 };
 
@@ -509,4 +507,128 @@ pub struct ResourcePressure {
     pub waits_for_cpu_permille: Option<u64>,
     pub waits_for_memory_permille: Option<u64>,
     pub waits_for_io_permille: Option<u64>,
+}
+
+// The link from a task to its alloc.
+
+/// The alloc in which a task runs. The task's limits count against the alloc, not against the node
+/// (PROTOCOL alloc-is-task).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct InAlloc {
+    /// The name of the alloc set, which has the same owner as the task.
+    pub set: String,
+    /// With `generation`, identifies the alloc's copy. The planner sets both, because an offer must name its
+    /// alloc's generation (PROTOCOL alloc-moves-whole).
+    pub uid: Uid,
+    pub generation: Generation,
+}
+
+impl InAlloc {
+    /// The key of the alloc of this task.
+    pub fn key(&self, task: TaskKey) -> TaskKey {
+        TaskKey { uid: self.uid, index: task.index }
+    }
+}
+
+// OOM kills of processes while their task kept running.
+
+/// The OOM kills of one run since its start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct OomKills {
+    pub count: u64,
+    /// The cause of the latest kill: `oom.limit`, or `oom.host` if the machine was out of memory.
+    pub cause: Cause,
+    /// The task's memory limit at the latest kill, in bytes, or 0 if it had none.
+    pub limit_bytes: u64,
+}
+
+impl OomKills {
+    /// Describes the kills in a sentence.
+    pub fn text(&self) -> String {
+        let processes = if self.count == 1 { "process" } else { "processes" };
+        format!("the kernel killed {} {processes} of it: {}", self.count, self.why())
+    }
+
+    /// Why the processes were killed.
+    pub fn why(&self) -> String {
+        match (self.cause, self.limit_bytes) {
+            (Cause::OomHost, _) => "the machine was out of memory".into(),
+            (_, 0) => "it reached its memory limit".into(),
+            (_, limit) => format!("it reached its memory limit of {}", format_amount(MEMORY, limit)),
+        }
+    }
+
+    /// Whether the kills can recur with the task's current limits.
+    pub fn may_recur(&self, now: &Resources) -> bool {
+        self.cause == Cause::OomHost || (1..=self.limit_bytes).contains(&now.get(MEMORY))
+    }
+}
+
+// Builds a task's specification from its job.
+
+impl Job {
+    /// The specification that a node needs to run an index. `images` maps references to digests, from the submission.
+    /// `restart_at` is the ledger index of the last requested restart, 0 for none.
+    pub fn task_spec(
+        &self,
+        index: u32,
+        key: &JobKey,
+        images: &BTreeMap<String, String>,
+        restart_at: u64,
+    ) -> Result<TaskSpec, UnresolvedImage> {
+        let mut task = self.template(index).clone();
+        task.container.container_ports = task.fixed_ports();
+        let is_alloc = self.kind == Kind::Alloc;
+        let pinned = images
+            .get(&task.image)
+            .cloned()
+            .or(is_alloc.then(String::new))
+            .ok_or_else(|| UnresolvedImage { image: task.image.clone() })?;
+        Ok(TaskSpec {
+            job: key.clone(),
+            kind: if self.kind.is_service() { Kind::Service } else { self.kind },
+            count: self.count,
+            band: self.band,
+            priority: self.priority,
+            digest: pinned,
+            image: task.image,
+            command: task.command,
+            env: task.env,
+            request: task.request,
+            sizing: Sizing::new(task.automatic),
+            ports: task.ports,
+            grace_ms: task.grace_ms,
+            settle_ms: task.settle_ms,
+            health: task.health,
+            ready: task.ready,
+            container: task.container,
+            // Batch and free tasks can take anything that is not reserved, so with estimation an idle alloc
+            // in these bands would hold nothing.
+            estimate: task.estimate && (!is_alloc || self.band.is_prod()),
+            restart_at,
+            retries: self.retries,
+            gang: self.gang.then(Attempt::default),
+            watch_ms: self.update.watch_ms,
+            lease_ms: self.lease_ms,
+            ceilings: None,
+            gate: self.update.gate.clone(),
+            alloc: self.alloc.clone().map(|set| Box::new(InAlloc { set, ..InAlloc::default() })),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_said_and_what_helps() {
+        let at = |mib: u64| Resources::new(100, mib << 20);
+        let kills = OomKills { count: 3, cause: Cause::OomLimit, limit_bytes: 64 << 20 };
+        assert_eq!(kills.text(), "the kernel killed 3 processes of it: it reached its memory limit of 64MiB");
+        assert!(kills.may_recur(&at(64)) && !kills.may_recur(&at(128)));
+        let host = OomKills { count: 1, cause: Cause::OomHost, ..kills };
+        assert_eq!(host.text(), "the kernel killed 1 process of it: the machine was out of memory");
+        assert!(host.may_recur(&at(128)), "a higher limit does not help");
+    }
 }

@@ -4,20 +4,14 @@
 //! `covey why` shows the results of `without_probes`, and those of each node's [`SelfCheck`]. `covey cell doctor` asks
 //! all nodes at once, and adds what only their responses can tell.
 
-mod alerts;
 mod backups;
 mod brake;
 mod domains;
 mod memory;
-mod mesh;
 pub(super) mod mirrors;
 mod network;
 mod node;
-mod own;
-mod quota;
 mod recovery;
-mod rotation;
-mod services;
 pub mod tenants;
 mod upgrade;
 mod volumes;
@@ -30,23 +24,23 @@ use std::{
     sync::Arc,
 };
 
-use ledger::Ledger;
+use ledger::{Ledger, Rotation};
 use model::{
     ids::NodeId,
+    obstacle::{format_amount, resource_name},
     problem::{Problem, ProblemKind, Severity},
     resources::Resources,
+    util::text::truncate,
 };
-use wire::diagnosis::NodeDiagnosis;
+use wire::diagnosis::{MeshDiagnosis, NodeDiagnosis, ProxyOverload, ServiceDiagnosis};
+
+use crate::{cell::recovery::names, fair, monitoring::alerts::messages};
 
 pub(crate) use model::util::text::list;
 
 pub(crate) use self::brake::brake;
 pub use self::domains::{failing_domains, list_domains};
 pub use self::node::CANNOT_FORWARD_LOGS;
-pub use self::own::SelfCheck;
-pub(crate) use self::quota::unmet_promise;
-pub(crate) use self::rotation::rotation_findings;
-pub use self::services::name_findings;
 pub(crate) use self::voters::without_placer;
 
 /// What the node that runs the checks knows about the cell.
@@ -93,7 +87,7 @@ pub struct CellFacts {
 /// The problems that follow from the ledger, and from the roles and versions of the nodes.
 pub(super) fn without_probes(facts: &CellFacts) -> Vec<Problem> {
     let mut found = rotation_findings(&facts.ledger, facts.now_ms);
-    found.extend(alerts::alert_findings(&facts.ledger, facts.now_ms));
+    found.extend(alert_findings(&facts.ledger, facts.now_ms));
     found.extend(backups::no_store(&facts.ledger));
     found.extend(node::versions(facts));
     recovery::recovery(facts, &mut found);
@@ -123,7 +117,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Problem> {
     for node in facts.examined.values() {
         // The mesh cannot store its peers on a failed disk, which has a finding of its own.
         if !node.disk_failed {
-            found.extend(mesh::mesh_findings(facts, node));
+            found.extend(mesh_findings(facts, node));
         }
         found.extend(tenants::reached_limits(node));
         found.extend(node.unavailable_volumes.iter().map(volumes::unavailable));
@@ -243,5 +237,408 @@ pub(super) fn approximate_duration(ms: u64) -> String {
     }
 }
 
+// Checks that the cell has enough capacity for its quotas.
+
+/// Reports production quotas that exceed the cell's capacity, in which case even jobs within their quota may
+/// not run.
+pub(crate) fn unmet_promise(promised: &Resources, capacity: &Resources) -> Option<Problem> {
+    let (name, promised, has) = capacity.first_shortage(promised)?;
+    let promised = format_amount(name, promised);
+    let has = format_amount(name, has);
+    let name = resource_name(name);
+    let text =
+        format!("{name}: the quotas of production promise {promised}, and the nodes that respond have {has}");
+    let effect = "jobs within their quota may have to wait".into();
+    let problem = Problem { effect, ..Problem::new(Severity::Waiting, ProblemKind::Promised, text) };
+    Some(problem.with_fix("covey user quota ls", "shows the quotas; lower them, or add nodes"))
+}
+
+// Findings that explain why an alert would not reach anyone.
+
+/// Reports receivers to which delivery is failing. `now_ms` is Unix time.
+fn failing_receivers(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
+    let failing = ledger.settings.alerts.receivers.iter().filter_map(|(name, receiver)| {
+        let failure = ledger.alerts.failures.get(&receiver.key(name))?;
+        let time = approximate_duration(now_ms.saturating_sub(failure.since_ms));
+        let text = format!("the receiver {name} has not accepted alerts for {time}: {}", failure.text);
+        let waiting = messages::receiver(ledger, name, receiver).waiting;
+        let means = format!(
+            "its notifications are not delivered, and covey keeps retrying; queued alerts: {waiting}"
+        );
+        let hint = format!(
+            "repair it, give it another URL with covey cell alert set, or: covey cell alert rm --receiver {name}"
+        );
+        let problem = at_risk(ProblemKind::Receiver, Vec::new(), text, &means, &hint);
+        Some(problem.with_fix("covey cell alert ls", "shows the receivers and their queued alerts"))
+    });
+    failing.collect()
+}
+
+/// Returns all findings about alerts. `now_ms` is Unix time.
+fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
+    let mut found = failing_receivers(ledger, now_ms);
+    let rules = ledger.alert_rules();
+    let idle = rules.iter().filter(|it| ledger.check_rule(&it.owner, &it.rule).is_err());
+    let idle: Vec<String> = idle.map(|it| format!("{}/{}", it.owner, it.rule.name)).collect();
+    if !idle.is_empty() {
+        let text = format!("alert rules refer to jobs that do not exist or have no metrics: {}", list(&idle));
+        let hint = "covey cell alert ls shows details; covey cell alert rm deletes a rule";
+        found.push(note(ProblemKind::AlertRule, Vec::new(), text, "these rules have no data", hint));
+    }
+    if ledger.settings.alerts.receivers.is_empty() && ledger.alerts.alerts.values().any(|it| it.is_firing()) {
+        let text = "alerts are firing, but the cell has no receiver".to_owned();
+        let means = "only covey cell alert ls and the page show them";
+        found.push(note(ProblemKind::Receiver, Vec::new(), text, means, "see covey cell alert set --help"));
+    }
+    found
+}
+
+// Findings about a rotation of the cell's authority.
+
+/// A rotation that takes this much longer than its grace period is stuck, in milliseconds.
+const MAX_DELAY_MS: u64 = 5 * 60_000;
+
+/// Reports an unfinished rotation, and any nodes that missed one. `now_ms` is Unix time.
+pub(crate) fn rotation_findings(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
+    let mut found = Vec::from_iter(ledger.running_rotation().map(|it| unfinished(ledger, it, now_ms)));
+    let missed = names(ledger, ledger.missed_rotation());
+    if !missed.is_empty() {
+        let address = ledger.placer.and_then(|node| ledger.roster.get(&node)?.addr.as_deref());
+        let hint = format!(
+            "make a token with `covey cell token`, then run there: covey cell recover trust {} --token TOKEN; if it is lost: covey node rm",
+            address.unwrap_or("HOST:PORT")
+        );
+        let text = format!("{} missed a rotation of the cell's authority", list(&missed));
+        let means = "the cell refuses such a node; with a new token it returns with its id, its volumes and its tasks";
+        found.push(broken(ProblemKind::MissedRotation, missed, text, means, &hint));
+    }
+    found
+}
+
+fn unfinished(ledger: &Ledger, rotation: &Rotation, now_ms: u64) -> Problem {
+    let age_ms = now_ms.saturating_sub(rotation.started_ms);
+    let waiting = rotation.waiting.difference(&rotation.missed).copied();
+    let nodes = names(ledger, waiting.filter(|node| ledger.roster.contains_key(node)));
+    let waits_for = match rotation.grace_ends_ms().filter(|end_ms| *end_ms > now_ms) {
+        Some(end_ms) => format!("users, for {} more", approximate_duration(end_ms - now_ms)),
+        None if nodes.is_empty() => "the placer".into(),
+        None => list(&nodes),
+    };
+    let text = format!(
+        "the rotation of the cell's authority that began {} ago is not finished: it waits for {waits_for}",
+        approximate_duration(age_ms)
+    );
+    let hint =
+        "`covey cell rotate --finish` ends the wait for users; a rotation needs a majority of the voters";
+    let found =
+        broken(ProblemKind::RotationUnfinished, nodes, text, "the old authority is still accepted", hint);
+    let is_stuck = age_ms > rotation.grace_ms.saturating_add(MAX_DELAY_MS);
+    Problem { severity: if is_stuck { Severity::Broken } else { Severity::Note }, ..found }
+}
+
+// Findings about the mesh, which carries the traffic of tasks between nodes.
+
+/// Fewer rejected packets are normal while a node joins or is removed.
+const MIN_REJECTED_PACKETS: u64 = 20;
+
+fn mesh_findings(facts: &CellFacts, node: &NodeDiagnosis) -> Vec<Problem> {
+    let Some(mesh) = &node.mesh else { return Vec::new() };
+    let name = &node.name;
+    let found = [
+        unanswered(facts, name, mesh),
+        fragments(facts, name, mesh),
+        saturated(name, mesh),
+        rejected(name, mesh),
+    ];
+    found.into_iter().flatten().collect()
+}
+
+fn unanswered(facts: &CellFacts, name: &str, mesh: &MeshDiagnosis) -> Option<Problem> {
+    if mesh.unanswered.is_empty() {
+        return None;
+    }
+    let peers = facts.names(mesh.unanswered.iter().copied());
+    let text = format!("{name}'s mesh completes no handshake with {}", list(&peers));
+    let means = "the nodes are alive, but their tasks cannot reach each other";
+    let hint = "check that the process covey-mesh runs on these nodes, and that no firewall between them blocks \
+                WireGuard on the agents' UDP port";
+    Some(broken(ProblemKind::MeshHandshake, vec![name.to_owned()], text, means, hint))
+}
+
+fn fragments(facts: &CellFacts, name: &str, mesh: &MeshDiagnosis) -> Option<Problem> {
+    let narrowest = mesh.narrow_paths.iter().min_by_key(|path| path.mtu)?;
+    let alike = mesh.narrow_paths.iter().filter(|path| path.mtu == narrowest.mtu);
+    let peers = facts.names(alike.map(|path| path.node));
+    let text = format!(
+        "on {name}, the path to {} carries {} bytes, not {}",
+        list(&peers),
+        narrowest.mtu,
+        narrowest.needed_mtu
+    );
+    let means = "large packets between tasks are fragmented, which is slower and takes more CPU";
+    let hint = "raise the link's MTU, or connect the nodes directly: covey needs no VPN, because it encrypts its traffic";
+    Some(note(ProblemKind::Fragments, vec![name.to_owned()], text, means, hint))
+}
+
+fn saturated(name: &str, mesh: &MeshDiagnosis) -> Option<Problem> {
+    let text =
+        format!("{name}'s mesh uses a whole core and drops {} % of its packets", mesh.dropped_percent?);
+    let means =
+        "within the last ten minutes, encryption has limited the traffic between this node and others";
+    let hint = "spread the busiest tasks over more nodes, or give them network = \"host\" and use the nodes' own addresses";
+    Some(broken(ProblemKind::Saturated, vec![name.to_owned()], text, means, hint))
+}
+
+fn rejected(name: &str, mesh: &MeshDiagnosis) -> Option<Problem> {
+    let counts = [
+        (mesh.forged, "forged"),
+        (mesh.replayed, "replayed"),
+        (mesh.unknown_sender, "from unknown or removed nodes"),
+        (mesh.wrong_address, "with a forbidden address"),
+        (mesh.rate_limited, "over the rate limit for handshakes"),
+        (mesh.not_relayed, "that it was asked to relay for a stranger"),
+    ];
+    let total = counts.iter().map(|(count, _)| *count).fold(0, u64::saturating_add);
+    if total < MIN_REJECTED_PACKETS {
+        return None;
+    }
+    let occurred = counts.iter().filter(|(count, _)| *count > 0);
+    let reasons: Vec<String> = occurred.map(|(count, why)| format!("{count} {why}")).collect();
+    let text = format!("{name}'s mesh has recently rejected {total} packets: {}", reasons.join(", "));
+    let hint = "if a removed node is still running, shut it down; otherwise find the sender with tcpdump on the agent's UDP port";
+    let means = "none of these packets reached a task";
+    Some(note(ProblemKind::RejectedPackets, vec![name.to_owned()], text, means, hint))
+}
+
 #[cfg(test)]
 mod tests;
+
+// Findings about service discovery: why job names do not work on a node, or soon will not.
+
+/// The conntrack table counts as nearly full above this percentage.
+const MAX_TRACKED_PERCENT: u64 = 80;
+/// The lowest acceptable conntrack timeout for idle connections. TCP keep-alive needs 2 h 11 min to detect a
+/// dead peer.
+const MIN_IDLE_TIMEOUT_S: u64 = 8_100;
+
+/// Reports problems with service discovery on a node.
+pub fn name_findings(node: &NodeDiagnosis) -> Vec<Problem> {
+    let Some(services) = &node.services else { return Vec::new() };
+    let ServiceDiagnosis { problem, tracked_connections, max_connections, idle_timeout_s, firewalls, .. } =
+        services;
+    let name = &node.name;
+    let mut found = Vec::new();
+    if let Some(network) = &services.network_problem {
+        let means =
+            &format!("private tasks cannot start on {name}, or cannot reach all other tasks from there");
+        let text = network.text.clone();
+        found.push(broken(ProblemKind::TaskNetwork, vec![name.clone()], text, means, &network.hint));
+    } else if let Some(problem) = problem {
+        let text = format!("job names do not work on {name}: {problem}");
+        let means = "its tasks reach other jobs only by the addresses that `covey job endpoints` lists";
+        let hint = "fix the cause; the agent retries every few seconds";
+        found.push(broken(ProblemKind::Names, vec![name.clone()], text, means, hint));
+    }
+    if *max_connections > 0 && tracked_connections.saturating_mul(100) / max_connections > MAX_TRACKED_PERCENT
+    {
+        let text = format!("{name} tracks {tracked_connections} connections (limit {max_connections})");
+        let means =
+            "when the table is full, the kernel drops all new connections, those of other programs too";
+        let hint = format!(
+            "sysctl -w net.netfilter.nf_conntrack_max={}; a record takes about 300 bytes",
+            max_connections * 4
+        );
+        found.push(broken(ProblemKind::Connections, vec![name.clone()], text, means, &hint));
+    }
+    if let Some(seconds) = idle_timeout_s.filter(|seconds| *seconds < MIN_IDLE_TIMEOUT_S) {
+        let text = format!("{name} stops tracking idle connections after {seconds} s");
+        let means = "a connection to a job by its name breaks if it is idle for longer and the server then sends first";
+        let hint = "sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000";
+        found.push(note(ProblemKind::IdleConnections, vec![name.clone()], text, means, hint));
+    }
+    found.extend(services.proxy_overload.map(|overload| overload_finding(name, overload)));
+    for firewall in firewalls {
+        let text = format!("the firewall {} on {name} drops connections to tasks", firewall.name);
+        let means = "tasks on that node cannot resolve names, or cannot reach other tasks";
+        let hint = firewall.commands.join("; ");
+        found.push(broken(ProblemKind::Firewall, vec![name.clone()], text, means, &hint));
+    }
+    found
+}
+
+fn overload_finding(node: &str, overload: ProxyOverload) -> Problem {
+    let limit = overload.limit;
+    let nodes = vec![node.to_owned()];
+    let raise = "covey set root/covey-proxy task.memory=SIZE raises the limit";
+    if overload.has_shed {
+        let text = format!("the proxy on {node} is overloaded: it has almost run out of memory");
+        let means = "the node has closed connections, starting with the clients that had the most";
+        return broken(ProblemKind::ProxyOverload, nodes, text, means, raise);
+    }
+    if overload.is_full {
+        let text =
+            format!("the proxy on {node} is overloaded: it has reached its limit of {limit} connections");
+        let means = "the node has refused new connections to all domains; open connections keep working";
+        return broken(ProblemKind::ProxyOverload, nodes, text, means, raise);
+    }
+    let text = format!("a client has used up its share of the {limit} connections of the proxy on {node}");
+    let hint =
+        format!("{raise}; if the client is your load balancer: covey cell set trusted-proxies=NETWORK");
+    let means = "the node has refused further connections of that client";
+    note(ProblemKind::ProxyClient, nodes, text, means, &hint)
+}
+
+// A node's periodic self-check: when it runs, which peers it pings, and the findings that it reports in
+// `NodeInfo::findings`.
+
+const MAX_FINDINGS: usize = 16;
+/// The maximum number of findings about relayed paths.
+const MAX_RELAYED_PATHS: usize = 4;
+const MAX_TEXT_BYTES: usize = 400;
+const CHECK_INTERVAL_MS: u64 = 60_000;
+/// The shorter check interval used after the agent starts, while there is a problem, and behind a router.
+const RECHECK_INTERVAL_MS: u64 = 15_000;
+/// The number of peers pinged in each check. Two other clocks are enough to tell whether the local one is
+/// wrong.
+const PINGED_NODES: usize = 2;
+
+/// The state that a node carries from one self-check to the next.
+#[derive(Debug, Default)]
+pub struct SelfCheck {
+    findings: Vec<Problem>,
+    checks: usize,
+    /// The highest ledger index among the peers of the last check. `was_behind` records whether this node
+    /// lagged far behind it.
+    seen_index: u64,
+    was_behind: bool,
+    /// The findings about relayed paths.
+    relayed: Vec<Problem>,
+    /// Whether the node is behind a router or uses a relay, so that its paths are likely to change.
+    needs_relays: bool,
+}
+
+impl SelfCheck {
+    /// The time until the next check.
+    pub fn pause_ms(&self) -> u64 {
+        let is_wrong = self.findings.iter().any(|finding| finding.severity.is_problem());
+        if self.checks == 0 || is_wrong || self.was_behind || self.needs_relays {
+            RECHECK_INTERVAL_MS
+        } else {
+            CHECK_INTERVAL_MS
+        }
+    }
+
+    /// Chooses the peers for the next check: two of `neighbours`, round-robin, plus any that the last check
+    /// could not reach.
+    pub fn peers(&self, neighbours: &[NodeId]) -> BTreeSet<NodeId> {
+        let first = (self.checks * PINGED_NODES).checked_rem(neighbours.len()).unwrap_or(0);
+        let next = neighbours.iter().cycle().skip(first).take(PINGED_NODES).copied();
+        next.chain(self.findings.iter().filter_map(|finding| finding.peer)).collect()
+    }
+
+    /// Records the node's relayed paths. [`SelfCheck::judge`] reports them, so that `covey node ls` can show them.
+    pub fn note_paths(&mut self, own: &NodeDiagnosis, ledger: &Ledger) {
+        let paths = own.relayed_paths().iter().take(MAX_RELAYED_PATHS);
+        self.relayed = paths.map(|path| network::paths::relayed(ledger, own.node, path)).collect();
+        self.needs_relays = !self.relayed.is_empty() || network::paths::is_closed(ledger, own.node);
+    }
+
+    /// Evaluates a diagnosis, and returns the findings if they changed. Existing findings keep their start
+    /// time.
+    ///
+    /// `alive` names the live nodes that were pinged. `clock_conflicts` names the nodes whose certificates
+    /// were rejected because of clock skew. `now_ms` is Unix time.
+    pub fn judge(
+        &mut self,
+        mut own: NodeDiagnosis,
+        mut alive: BTreeMap<NodeId, String>,
+        clock_conflicts: &BTreeMap<NodeId, String>,
+        now_ms: u64,
+    ) -> Option<Vec<Problem>> {
+        own.peers.retain(|peer| !own.removed && alive.contains_key(&peer.node));
+        alive.insert(own.node, own.name.clone());
+        // In a busy cell, every copy lags slightly, so compare against the index that the peers had at the
+        // previous check.
+        let seen_index = own.peers.iter().filter_map(|peer| peer.applied).max().unwrap_or(0);
+        let known_index = std::mem::replace(&mut self.seen_index, seen_index);
+        self.was_behind = seen_index.saturating_sub(own.applied) > node::MAX_LEDGER_LAG;
+        self.checks += 1;
+        let this_node = own.node;
+        let examined = [(own.node, own.clone())].into();
+        let facts =
+            CellFacts { this_node, now_ms, roster: alive, examined, known_index, ..CellFacts::default() };
+        let mut found: Vec<Problem> = own_findings(&facts, &own).collect();
+        for peer in &own.peers {
+            found.extend(
+                peer.error.as_ref().map(|why| network::no_connection(&facts, own.node, peer.node, why)),
+            );
+        }
+        for (id, name) in clock_conflicts {
+            found.push(Problem { peer: Some(*id), ..network::clock_conflict(name, "") });
+        }
+        found.extend(self.relayed.iter().cloned());
+        found.sort_by_key(|problem| problem.severity);
+        found.truncate(MAX_FINDINGS);
+        // Tenants get the room that is left, so that they cannot hide a finding about the node.
+        let room = MAX_FINDINGS - found.len();
+        let limits = fair::take(own.tenant_limits.clone(), room, |reached| reached.owner.clone());
+        found.extend(limits.into_iter().map(|reached| tenants::reached_limit(&reached, &own.name)));
+        let found = found.into_iter().map(|problem| self.to_report(problem, now_ms)).collect();
+        (std::mem::replace(&mut self.findings, found) != self.findings).then(|| self.findings.clone())
+    }
+
+    /// Keeps only what the placer receives, so that a change of another field causes no report.
+    fn to_report(&self, problem: Problem, now_ms: u64) -> Problem {
+        let Problem { severity, kind, cause, hint, peer, owner, topic, .. } = problem;
+        let topic = topic.map(|topic| truncate(topic, MAX_TEXT_BYTES));
+        let is_same =
+            |old: &&Problem| old.kind == kind && old.peer == peer && old.owner == owner && old.topic == topic;
+        let since_ms = self.findings.iter().find(is_same).map_or(Some(now_ms), |old| old.since_ms);
+        let hint = truncate(hint, MAX_TEXT_BYTES);
+        let cause = truncate(cause, MAX_TEXT_BYTES);
+        Problem { hint, peer, owner, topic, since_ms, ..Problem::new(severity, kind, cause) }
+    }
+}
+
+fn own_findings(facts: &CellFacts, own: &NodeDiagnosis) -> impl Iterator<Item = Problem> {
+    let mut found = Vec::from_iter(network::own_clock(facts));
+    if found.is_empty() {
+        network::clocks(facts, &mut found);
+    }
+    found.extend(of_examined_nodes(facts));
+    found.into_iter().filter(|finding| finding.nodes.contains(&own.name))
+}
+
+#[cfg(test)]
+mod mesh_tests {
+    use model::ids::NodeId;
+    use wire::diagnosis::NarrowPath;
+
+    use super::*;
+
+    fn texts(mesh: MeshDiagnosis) -> Vec<String> {
+        let facts = CellFacts { roster: [(NodeId(2), "n2".to_owned())].into(), ..CellFacts::default() };
+        let node = NodeDiagnosis { name: "n1".into(), mesh: Some(mesh), ..NodeDiagnosis::default() };
+        mesh_findings(&facts, &node).into_iter().map(|found| found.cause).collect()
+    }
+
+    #[test]
+    fn each_problem_of_the_mesh_is_named_but_a_few_rejected_packets_are_not() {
+        let few = MeshDiagnosis { replayed: 3, ..MeshDiagnosis::default() };
+        assert!(texts(few.clone()).is_empty());
+        let mesh = MeshDiagnosis {
+            unanswered: vec![NodeId(2)],
+            narrow_paths: vec![NarrowPath { node: NodeId(2), mtu: 1280, needed_mtu: 1340 }],
+            dropped_percent: Some(2),
+            forged: 30,
+            ..few
+        };
+        let expected = [
+            "n1's mesh completes no handshake with n2",
+            "on n1, the path to n2 carries 1280 bytes, not 1340",
+            "n1's mesh uses a whole core and drops 2 % of its packets",
+            "n1's mesh has recently rejected 33 packets: 30 forged, 3 replayed",
+        ];
+        assert_eq!(texts(mesh), expected);
+    }
+}

@@ -1,17 +1,16 @@
 //! Transfers one blob, trying one node after another until it is complete. If no node has the blob, it comes
 //! from a node that is pulling it, or else from the image's registry.
 
-mod blob_lock;
 mod download;
 mod pace;
-mod registry;
-mod sources;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
+    sync::Arc,
 };
 
+use host::lanes::Place;
 use model::{
     error::{ErrorCode, Refusal},
     ids::NodeId,
@@ -20,20 +19,25 @@ use model::{
 };
 use oci_image::{
     content::{self, ImageBlob, IncomingBlob, Lease},
+    digest::Digest,
     reference::Reference,
 };
-use tokio::{sync::watch, time::sleep};
-
-use self::{
-    blob_lock::BlobLock,
-    download::{CHUNK_BYTES, MinRate},
-    registry::RegistryPull,
-    sources::ActiveSource,
+use tokio::{
+    sync::watch,
+    task::{JoinError, spawn_blocking},
+    time::{Instant, sleep},
 };
+
+use self::download::{CHUNK_BYTES, MinRate, write_chunk};
 use crate::{
     FetchError, Images,
-    fetch::{pull_claims::Origin, shared_fetch::FetchPhase, turns::Slot},
-    registry::{Order, RegistryError},
+    fetch::{
+        pull_claims::{Origin, PullClaim},
+        shared_fetch::FetchPhase,
+        turns::Slot,
+    },
+    locked,
+    registry::{BlobDownload, Order, RegistryError},
 };
 
 pub(crate) use self::download::update_progress;
@@ -407,4 +411,210 @@ impl Transfer<'_> {
 
 fn store_failed(image: &str, why: impl Display) -> FetchError {
     FetchError::Store { image: image.to_string(), why: why.to_string() }
+}
+
+// Allows only one transfer of a blob at a time for each registry. Two images may need the same blob, and a new
+// fetch may follow a cancelled one. Registries do not share the lock, because any user can run a slow one.
+
+/// Held during the transfer of a blob.
+struct BlobLock(Arc<Vec<Place>>);
+
+impl BlobLock {
+    /// Runs blocking work on the blob's file. Such work continues when its transfer is cancelled, so it holds the lock too.
+    /// Otherwise the next transfer would find the partial blob in use, and begin at byte 0.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, JoinError> {
+        let guard = self.0.clone();
+        // The result may own the file, so it is dropped first.
+        spawn_blocking(move || (work(), guard)).await.map(|(result, _)| result)
+    }
+}
+
+impl Images {
+    /// Waits until no other transfer for this registry or this tenant uses the blob.
+    async fn lock_blob(&self, blob: Digest, registry: &str) -> BlobLock {
+        // A tenant pays for a blob once, so they must not download it from many registries at once.
+        let of_tenant = self.owner.as_ref().map(|owner| format!("{blob} for {owner}"));
+        let of_registry = format!("{blob} from {registry}");
+        let mut places = Vec::new();
+        for key in of_tenant.into_iter().chain([of_registry]) {
+            places.push(self.inner.blob_locks.enter(&key).await);
+        }
+        BlobLock(Arc::new(places))
+    }
+}
+
+// Chooses the node to download a blob from, spreading the load over all nodes that have it.
+
+/// Counts one download from a node, until it is dropped.
+struct ActiveSource {
+    images: Images,
+    node: NodeId,
+}
+
+impl Drop for ActiveSource {
+    fn drop(&mut self) {
+        let mut active = locked(&self.images.inner.active_sources);
+        if let Some(count) = active.get_mut(&self.node) {
+            *count -= 1;
+            if *count == 0 {
+                active.remove(&self.node);
+            }
+        }
+    }
+}
+
+impl Images {
+    /// Picks the node with the fewest failures, and then the one currently sending the fewest blobs to this
+    /// node. A hash breaks ties differently for each blob.
+    fn choose_node(
+        &self,
+        nodes: &[NodeId],
+        failures: impl Fn(NodeId) -> u32,
+        blob: &Digest,
+    ) -> Option<ActiveSource> {
+        let mut active = locked(&self.inner.active_sources);
+        let load = |node: &NodeId| active.get(node).copied().unwrap_or_default();
+        let order = |node: &NodeId| Digest::of(format!("{blob} {node}").as_bytes());
+        let node = *nodes.iter().min_by_key(|node| (failures(**node), load(node), order(node)))?;
+        *active.entry(node).or_default() += 1;
+        Some(ActiveSource { images: self.clone(), node })
+    }
+}
+
+// Blobs from the image's registry, if no node has them. `pull_claims` decides which node pulls a blob.
+
+/// A slow pull writes partial chunks this many times per `Timing::chunk_timeout`, so that it does not look
+/// stalled to other nodes.
+const MIN_WRITES_PER_TIMEOUT: u32 = 8;
+
+/// One attempt to pull a blob.
+struct RegistryPull {
+    reference: Reference,
+    order: Order,
+    /// The claim is held until the blob is stored, because until then it is how other nodes find the blob
+    /// here.
+    claim: PullClaim,
+}
+
+impl Transfer<'_> {
+    /// Downloads the rest of the blob from the registry, as far as it sends it.
+    async fn pull(&mut self, pull: &RegistryPull) -> Result<TransferEnd, content::Error> {
+        let registries = &self.images.inner.registries;
+        if let Some(error) = registries.recent_failure(self.image, &self.blob.digest) {
+            self.registry_error = Some(error.code());
+            return Ok(TransferEnd::Interrupted(error.to_string()));
+        }
+        let Some(size) = self.blob.size else { return self.pull_manifest(&pull.reference).await };
+        let from = match self
+            .images
+            .inner
+            .registries
+            .blob(&pull.reference, &self.blob.digest, self.received(), pull.order)
+            .await
+        {
+            Ok(from) => from,
+            Err(error) => return Ok(TransferEnd::RegistryFailed(error)),
+        };
+        let is_from_mirror = from.is_from_mirror;
+        Ok(match self.write_download(from, &pull.claim, size).await? {
+            TransferEnd::Interrupted(why) | TransferEnd::Invalid(why) if is_from_mirror => {
+                TransferEnd::MirrorFailed(format!("a mirror {why}"))
+            }
+            TransferEnd::RegistryFailed(error) if is_from_mirror => {
+                TransferEnd::MirrorFailed(error.to_string())
+            }
+            end => end,
+        })
+    }
+
+    async fn pull_manifest(&mut self, reference: &Reference) -> Result<TransferEnd, content::Error> {
+        let bytes =
+            match self.images.inner.registries.manifest(&reference.with_digest(self.blob.digest)).await {
+                Ok(bytes) => bytes,
+                Err(error) => return Ok(TransferEnd::RegistryFailed(error)),
+            };
+        let size = bytes.len() as u64;
+        if size > ImageBlob::MAX_MANIFEST_BYTES {
+            return Ok(TransferEnd::Invalid(format!("has {size} bytes under that digest")));
+        }
+        let mut blob = self.images.inner.store.receive_blob(&self.blob, size)?;
+        blob.write(&bytes)?;
+        self.incoming = Some(blob);
+        self.add_progress(Source::Registry, bytes.len());
+        Ok(TransferEnd::Complete)
+    }
+
+    async fn write_download(
+        &mut self,
+        mut from: BlobDownload,
+        claim: &PullClaim,
+        size: u64,
+    ) -> Result<TransferEnd, content::Error> {
+        if let Some(announced) = from.size.filter(|announced| *announced != size) {
+            return Ok(TransferEnd::Invalid(format!("has {announced} bytes under that digest")));
+        }
+        let mut blob = self.take_incoming(size)?;
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        let write_interval = self.images.inner.timing.chunk_timeout / MIN_WRITES_PER_TIMEOUT;
+        let mut written_at = Instant::now();
+        loop {
+            let left = usize::try_from(size - blob.received()).unwrap_or(usize::MAX);
+            let next = match chunk.len() < left {
+                true => from.next_chunk().await,
+                false => Ok(None),
+            };
+            let over = !matches!(next, Ok(Some(_)));
+            if let Ok(Some(bytes)) = &next {
+                chunk.extend_from_slice(bytes);
+            }
+            // Bytes beyond the size are ignored.
+            chunk.truncate(left);
+            let is_due = chunk.len() >= CHUNK_BYTES.min(left) || written_at.elapsed() >= write_interval;
+            if !chunk.is_empty() && (over || is_due) {
+                let filled = chunk.len();
+                (blob, chunk) = write_chunk(self.lock, blob, chunk, filled).await?;
+                chunk.clear();
+                written_at = Instant::now();
+                claim.advance(&blob);
+                self.add_progress(Source::Registry, filled);
+            }
+            let got = blob.received();
+            if got == size || over {
+                self.incoming = Some(blob);
+                return match next {
+                    _ if got == size => Ok(TransferEnd::Complete),
+                    Ok(_) => Ok(TransferEnd::Interrupted(format!("ended after {got} of {size} bytes"))),
+                    Err(error) => Ok(TransferEnd::RegistryFailed(error)),
+                };
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use host::lanes::Lanes;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_cancelled_transfer_holds_the_lock_until_its_write_ends() {
+        let locks = Lanes::<1>::new();
+        let lock = BlobLock(Arc::new(vec![locks.enter("blob").await]));
+        let (begin, begun) = oneshot::channel();
+        let (end, ended) = oneshot::channel::<()>();
+        let write = move || (begin.send(()), ended.blocking_recv());
+        let transfer = tokio::spawn(async move { lock.blocking(write).await });
+        assert!(begun.await.is_ok());
+        transfer.abort();
+        assert!(transfer.await.is_err_and(|error| error.is_cancelled()));
+        assert!(locks.enter("blob").now_or_never().is_none());
+        drop(end);
+        drop(locks.enter("blob").await);
+    }
 }

@@ -3,14 +3,11 @@
 //! the bundles.
 
 mod incoming;
-mod processes;
-mod terminals;
 mod traffic;
-mod usage;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, io,
     net::Ipv4Addr,
     path::Path,
     sync::{Arc, Mutex},
@@ -19,7 +16,9 @@ use std::{
 
 use agent_core::{
     event::{RunId, StartRun},
-    shares::{MAX_TASKS, available_log_bytes, guaranteed_log_bytes},
+    shares::{
+        MAX_TASKS, MIN_PROCESSES, Processes, available_log_bytes, divide_processes, guaranteed_log_bytes,
+    },
 };
 use agent_member::handles::node_handle::NodeHandle;
 use host::{
@@ -28,14 +27,18 @@ use host::{
     ticks::tick,
 };
 use model::{
-    ceilings::NodeCeilings,
+    ceilings::{CeilingUse, Ceilings, NodeCeilings, TenantUse},
     error::{ErrorCode, Refusal},
     job::quantity::format_bytes,
 };
 use nix::sys::statvfs::statvfs;
 use oci::{
-    bundle::{Bundle, BundleConfig, bundles_in},
-    cgroup::Placement,
+    bundle::{
+        Bundle, BundleConfig, bundles_in,
+        terminals::{EndedTerminals, RunTerminals},
+    },
+    cgroup::{Placement, ProcessCount, machine_process_limit},
+    spec::MAX_TENANT_PSEUDOTERMINALS,
 };
 use oci_network::IncomingShare;
 use serde::{Deserialize, Serialize};
@@ -45,7 +48,7 @@ use super::{
     Containers,
     prepare::{Failure, max_processes, transient},
 };
-use crate::storage::retained_files::TENANT;
+use crate::storage::{logs::bytes_in, retained_files::TENANT};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The file in a bundle that holds the run's [`Share`].
@@ -66,7 +69,7 @@ pub struct Shares {
     departed: Mutex<BTreeSet<Ipv4Addr>>,
     /// The ports that each tenant publishes, wherever their tasks run.
     published: Mutex<BTreeMap<String, IncomingShare>>,
-    terminals: Mutex<terminals::Terminals>,
+    terminals: Mutex<Terminals>,
     admitted: Notify,
 }
 
@@ -259,4 +262,194 @@ impl Containers {
         self.review_traffic();
         self.receive_terminals();
     }
+}
+
+// Measures what a tenant uses on this node, for `covey user quota ls`.
+
+impl Containers {
+    /// Returns what a tenant with these ceilings uses and may use. Performs blocking I/O.
+    pub fn tenant_use(&self, owner: &str, ceilings: Ceilings) -> io::Result<TenantUse> {
+        let mut runs = locked(&self.shares.runs).clone();
+        runs.retain(|_, share| share.owner == owner);
+        let running_logs: u64 = runs.keys().map(|run| bytes_in(&self.bundle(*run).log())).sum();
+        let ended_logs =
+            self.storage.logs.bytes_of(owner).map_err(|error| io::Error::other(error.to_string()))?;
+        let processes = CeilingUse {
+            used: runs.values().map(|share| share.count_processes().used.max(MIN_PROCESSES)).sum(),
+            limit: Share { ceilings: ceilings.node, ..Share::default() }.process_ceiling(),
+        };
+        Ok(TenantUse {
+            disk_bytes: self.storage.volumes.pool_use(owner, ceilings.node)?,
+            image_bytes: self.storage.images.tenant_use(owner, ceilings),
+            log_bytes: CeilingUse { used: running_logs + ended_logs, limit: self.log_limit(ceilings.node) },
+            processes,
+        })
+    }
+}
+
+// Keeps one tenant from taking all pseudoterminals. The kernel has a limit for each container and one for the
+// machine, but none for each user.
+
+const SETTING: &str = "/proc/sys/kernel/pty/max";
+/// All tasks of a tenant may have one part in this many of the machine's pseudoterminals.
+const PARTS: usize = 8;
+/// A tenant starts no task while the terminals of this many of their ended runs are still open.
+const MAX_ENDED_RUNS: usize = 32;
+
+/// The terminals of tenants' runs.
+#[derive(Default)]
+struct Terminals {
+    running: BTreeMap<RunId, RunTerminals>,
+    /// `None` until the first run of a tenant.
+    ended: Option<EndedTerminals>,
+}
+
+impl Containers {
+    /// Starts to track the terminals of a run, unless its owner has kept too many of earlier runs.
+    fn admit_terminals(&self, run: RunId, owner: &str) -> Result<(), Failure> {
+        make_room();
+        let failed = |error: std::io::Error| transient(format!("cannot track the task's terminals: {error}"));
+        let requested = RunTerminals::request(&self.bundle(run)).map_err(failed)?;
+        let mut terminals = locked(&self.shares.terminals);
+        if terminals.ended.is_none() {
+            terminals.ended = Some(EndedTerminals::new().map_err(failed)?);
+        }
+        let kept = terminals.ended.as_mut().map_or(0, |ended| ended.count(owner));
+        if kept >= MAX_ENDED_RUNS {
+            self.files.journal.tenant_limit(owner, "ended tasks with open terminals", MAX_ENDED_RUNS, None);
+            return Err(transient(format!(
+                "the terminals of {kept} ended tasks of {owner} are still open on this node; stop the tasks that hold them"
+            )));
+        }
+        terminals.running.insert(run, requested);
+        Ok(())
+    }
+
+    /// Receives the terminals of the runs that have started since the last call.
+    fn receive_terminals(&self) {
+        for (run, terminals) in &mut locked(&self.shares.terminals).running {
+            if let Err(error) = terminals.receive() {
+                tracing::warn!("cannot track the terminals of {run}: {error}");
+            }
+        }
+    }
+
+    /// Counts the terminals of a removed run for as long as anything keeps them open.
+    fn release_terminals(&self, run: RunId, owner: &str) {
+        let mut terminals = locked(&self.shares.terminals);
+        if let Some(released) = terminals.running.remove(&run)
+            && let Some(ended) = terminals.ended.as_mut()
+            && let Err(error) = ended.add(owner, released)
+        {
+            tracing::warn!("cannot track the terminals that {run} has left open: {error}");
+        }
+    }
+}
+
+/// Raises the machine's limit if it is too low for [`PARTS`] tenants. Unused pseudoterminals need no memory.
+fn make_room() {
+    let wanted = PARTS * MAX_TASKS * MAX_TENANT_PSEUDOTERMINALS as usize;
+    let current = fs::read_to_string(SETTING).ok().and_then(|text| text.trim().parse::<usize>().ok());
+    if current.is_some_and(|current| current < wanted)
+        && let Err(error) = fs::write(SETTING, wanted.to_string())
+    {
+        tracing::warn!("one tenant can take all pseudoterminals: cannot set {SETTING} to {wanted}: {error}");
+    }
+}
+
+// Moves a tenant's unused processes between the cgroups of their runs.
+
+/// By default, a tenant may have one part in this many of the machine's processes. That is half of what the free
+/// band has.
+const MACHINE_PARTS: u64 = 8;
+
+impl Share {
+    fn process_ceiling(&self) -> u64 {
+        self.ceilings.processes.unwrap_or_else(|| machine_process_limit().unwrap_or(1 << 15) / MACHINE_PARTS)
+    }
+
+    fn count_processes(&self) -> ProcessCount {
+        self.cgroup.as_ref().and_then(Placement::count_processes).unwrap_or_default()
+    }
+
+    fn limit_processes(&self, limit: u64) {
+        if let Some(cgroup) = &self.cgroup
+            && let Err(error) = cgroup.limit_processes(limit)
+        {
+            // The run may just have ended.
+            tracing::debug!("{error}");
+        }
+    }
+}
+
+impl Containers {
+    /// Creates the cgroup of a tenant's run with its first limit. Fails if the tenant has too few processes left.
+    fn admit_processes(&self, run: RunId, owner: &str, cgroup: &Placement) -> Result<(), Failure> {
+        cgroup.create().and_then(|()| cgroup.limit_processes(MIN_PROCESSES)).map_err(transient)?;
+        let mut runs = locked(&self.shares.runs);
+        let Some(share) = runs.get_mut(&run) else { return Ok(()) };
+        share.cgroup = Some(cgroup.clone());
+        let ceiling = share.process_ceiling();
+        if rebalance(runs.values().filter(|share| share.owner == owner), ceiling) > ceiling {
+            self.report_process_limit(owner, ceiling);
+            return Err(transient(format!(
+                "{owner} has reached their limit of {ceiling} processes on this node"
+            )));
+        }
+        Ok(())
+    }
+
+    fn review_processes(&self, owner: &str) {
+        let mut runs = locked(&self.shares.runs);
+        let Some(ceiling) = runs.values().find(|share| share.owner == owner).map(Share::process_ceiling)
+        else {
+            return;
+        };
+        for share in runs.values_mut().filter(|share| share.owner == owner) {
+            let count = share.count_processes();
+            // A run that has reached only its job's `pids` gains nothing from a higher ceiling.
+            let is_held_back = count.limit.is_some_and(|limit| limit < share.processes || limit >= ceiling);
+            if is_held_back && count.refused > share.refused_forks {
+                self.report_process_limit(owner, ceiling);
+            }
+            share.refused_forks = count.refused;
+        }
+        if rebalance(runs.values().filter(|share| share.owner == owner), ceiling) >= ceiling {
+            self.report_process_limit(owner, ceiling);
+        }
+    }
+
+    fn report_process_limit(&self, owner: &str, ceiling: u64) {
+        self.files.journal.tenant_limit(owner, "processes", ceiling, Some("node-processes=N"));
+    }
+}
+
+/// Divides `ceiling` among the runs of one owner. Returns how many processes count against it.
+fn rebalance<'a>(shares: impl Iterator<Item = &'a Share>, ceiling: u64) -> u64 {
+    let shares: Vec<&Share> = shares.filter(|share| share.cgroup.is_some()).collect();
+    let mut counts = Vec::new();
+    let mut demands = Vec::new();
+    for share in &shares {
+        let count = share.count_processes();
+        demands.push(Processes { used: count.used, wanted: share.processes });
+        counts.push(count);
+    }
+    let limits = divide_processes(&demands, ceiling);
+    // Lower the limits first, and then count again, because a run may have forked in the meantime.
+    let mut free = ceiling;
+    for ((share, count), &limit) in shares.iter().zip(&mut counts).zip(&limits) {
+        if count.limit.is_none_or(|current| current > limit) {
+            share.limit_processes(limit);
+            *count = share.count_processes();
+        }
+        free = free.saturating_sub(count.used.max(count.limit.unwrap_or(0)));
+    }
+    for ((share, count), &limit) in shares.iter().zip(&counts).zip(&limits) {
+        if let Some(current) = count.limit.filter(|current| *current < limit) {
+            let more = (limit - current).min(free);
+            share.limit_processes(current + more);
+            free -= more;
+        }
+    }
+    demands.iter().map(Processes::reserved).sum()
 }

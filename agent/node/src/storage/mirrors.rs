@@ -5,43 +5,55 @@
 //! runs beside the reconciler, and never takes its lock.
 
 pub(crate) mod conversion;
-mod images;
-mod note;
 mod reconcile;
 mod relay;
 mod requests;
-mod shutdown;
 mod slot;
 mod steps;
 mod verification;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    fs::{self, File},
+    future::pending,
+    io,
     ops::Deref,
     panic::resume_unwind,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
-    time::Duration,
+    sync::{Arc, Mutex, mpsc},
+    thread,
+    time::{Duration, Instant},
 };
 
 use agent_core::{event::Event, mirrors::Shutdown};
-use agent_images::Images;
-use agent_member::{cell::Cell, handles::node_handle::NodeHandle, journal::Journal};
-use host::{own_thread::in_own_thread, sync::locked, ticks::tick};
-use mirror::CopyDir;
-use model::mirror::{CopyReport, MirrorId};
-use oci::{cgroup::Tree, storage::sized_dir::mirrored};
-use sys::os::if_found;
-use tokio::{sync::Notify, task::JoinSet};
-
-pub use self::shutdown::{abort_all, stop_all};
-use self::slot::Slot;
-pub(crate) use self::{
-    note::{Note, Stage},
-    steps::{CopyGuard, was_killed},
+use agent_images::{FetchPhase, Images, own_manifest};
+use agent_member::{cell::Cell, handles::node_handle::NodeHandle, journal::Journal, retry::Retry};
+use host::{
+    own_thread::in_own_thread,
+    private_files::{self, Flush},
+    sync::locked,
+    ticks::tick,
 };
+use mirror::CopyDir;
+use model::{
+    error::Refusal,
+    image::Pinned,
+    mirror::{CopyReport, Epoch, MirrorId},
+    volume::VolumeKey,
+};
+use oci::{
+    cgroup::Tree,
+    storage::sized_dir::mirrored::{self, MirroredFs, unmount_copies_below},
+};
+use oci_image::content::Lease;
+use serde::{Deserialize, Serialize};
+use sys::os::if_found;
+use tokio::{sync::Notify, task::JoinSet, time::sleep};
+
+use self::{reconcile::MAX_PROBLEM_CHARS, slot::Slot};
 use crate::{network::mesh::MeshHandle, storage::volumes::Volumes};
+
+pub(crate) use self::steps::{CopyGuard, was_killed};
 
 /// The directory of all copies in the node's data directory.
 const DIRECTORY: &str = "mirrors";
@@ -267,4 +279,250 @@ fn ids_in(data: &Path) -> io::Result<Vec<MirrorId>> {
 /// Avoids Tokio's few blocking threads, which may all be waiting for the flush that this work unblocks.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     in_own_thread(work).await?
+}
+
+// What the agent stores beside each copy, so that it knows the copy's volumes without the ledger.
+
+const NOTE_FILE: &str = "note.json";
+
+/// The volumes that a copy holds, and how far their conversion has come.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Note {
+    pub(crate) key: VolumeKey,
+    pub(crate) stage: Stage,
+}
+
+/// The stages of a conversion (PROTOCOL mirror-conversion). A mirror process starts only in the stage `Mirrored`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Stage {
+    /// The disk image is incomplete, and the ledger has not heard of it.
+    Building,
+    /// The disk image is complete, and the ledger may have recorded it. The plain files may still exist.
+    Built,
+    /// No conversion is in progress.
+    Mirrored,
+    /// The files are in a staging directory, and the ledger may have removed the mirror.
+    Extracted {
+        /// The epoch in which the files were staged. In any later one, they may be outdated.
+        epoch: Epoch,
+    },
+    /// The copy is being set aside (PROTOCOL mirror-divergence). It first gets a new id, and then a record.
+    Diverged {
+        /// The mirror to which the copy has belonged.
+        from: MirrorId,
+    },
+}
+
+impl Note {
+    fn read(dir: &Path) -> io::Result<Option<Note>> {
+        let Some(bytes) = if_found(fs::read(dir.join(NOTE_FILE)))? else { return Ok(None) };
+        Ok(Some(serde_json::from_slice(&bytes)?))
+    }
+
+    /// Writes the note atomically and durably, and creates the copy's directory if necessary.
+    fn write(&self, dir: &Path) -> io::Result<()> {
+        private_files::create_directory(dir)?;
+        private_files::replace(&dir.join(NOTE_FILE), &serde_json::to_vec(self)?, Flush::Yes)?;
+        dir.ancestors().take(3).try_for_each(|dir| File::open(dir)?.sync_all())
+    }
+}
+
+// Ends all mirrors of a node. This must precede the end of the mesh, or a flush would wait for an unreachable
+// secondary (PROTOCOL mirror-process).
+
+/// How long the clean unmounts may take. The mirrors are then aborted, which loses only unflushed writes.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Mirrors {
+    /// Whether a mirror process runs. It needs the mesh and the node's cgroups, also while the agent is down.
+    pub fn has_processes(&self) -> bool {
+        self.slots().iter().any(|slot| slot.dir.is_running())
+    }
+
+    /// Releases each primary as soon as no run uses it, and starts no copy again.
+    pub fn begin_shutdown(&self) {
+        locked(&self.shared.shutdown).get_or_insert(Shutdown::StoppingTasks);
+        for slot in self.slots() {
+            slot.wake();
+        }
+    }
+
+    /// Releases all copies, and starts none again. Runs that still use them are killed.
+    pub async fn shut_down(&self) {
+        *locked(&self.shared.shutdown) = Some(Shutdown::TasksEnded);
+        for slot in self.slots() {
+            if self.is_mounted(slot.id) {
+                self.kill_runs(&slot);
+            }
+            slot.wake();
+        }
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        while self.has_processes() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        for slot in self.slots() {
+            let mirrors = self.clone();
+            if let Err(error) = blocking(move || mirrors.abort(&slot)).await {
+                tracing::warn!("cannot end a mirror: {error}");
+            }
+        }
+    }
+
+    /// Whether this node is still the primary of a pair whose secondary could take over.
+    pub fn awaits_promotion(&self) -> bool {
+        let ledger = self.cell.state();
+        ledger
+            .volumes
+            .mirrors()
+            .any(|(_, mirror)| mirror.pair.primary == self.cell.me() && mirror.pair.in_sync)
+    }
+}
+
+/// Flushes the mirrors of a data directory whose agent is not running, if that is possible, and ends them. Blocks.
+pub fn stop_all(data: &Path) -> io::Result<()> {
+    let (sender, finished) = mpsc::channel::<()>();
+    for id in ids_in(data)? {
+        let file_system = MirroredFs::of(CopyDir::at(dir_in(data, id)).served_file());
+        let sender = sender.clone();
+        thread::Builder::new().spawn(move || {
+            let _running = sender;
+            file_system.flush()
+        })?;
+    }
+    drop(sender);
+    // Nothing is ever sent, so this returns when the last thread has ended.
+    let _ = finished.recv_timeout(RELEASE_TIMEOUT);
+    abort_all(data)
+}
+
+/// Ends and unmounts the mirrors of a data directory whose agent is not running, like a power cut. Blocks.
+pub fn abort_all(data: &Path) -> io::Result<()> {
+    for id in ids_in(data)? {
+        let dir = CopyDir::at(dir_in(data, id));
+        dir.abort()?;
+        MirroredFs::of(dir.served_file()).unmount_all()?;
+    }
+    unmount_copies_below(&data.join(DIRECTORY))
+}
+
+// Keeps a job's container images ready on its secondary, so that a failover waits for no registry
+// (PROTOCOL mirror-placement). A handover waits until they are (PROTOCOL mirror-handover).
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Default, PartialEq, Eq)]
+struct Wanted {
+    /// The owner whose ceiling the images count against.
+    tenant: Option<String>,
+    /// The name and pinned digest of each image of the jobs that own or share the volumes.
+    images: BTreeSet<(String, String)>,
+}
+
+impl Mirrors {
+    /// Never returns.
+    async fn prefetch_images(&self, slot: &Slot) {
+        let mut applied = self.cell.ledger.applied_index();
+        loop {
+            let wanted = self.wanted_images(slot);
+            let outdated = async {
+                while self.wanted_images(slot) == wanted {
+                    if applied.changed().await.is_err() {
+                        pending::<()>().await;
+                    }
+                }
+            };
+            tokio::select! {
+                () = outdated => {}
+                () = self.keep_images(slot, &wanted) => {}
+            }
+        }
+    }
+
+    /// Keeps a new agent's first report from allowing a handover before the prefetch has checked the images.
+    fn assume_images_missing(&self, slot: &Slot) {
+        let first = self.wanted_images(slot).images.into_iter().next().map(|(name, _)| name);
+        self.report_awaited(slot, first.as_deref());
+    }
+
+    fn report_awaited(&self, slot: &Slot, image: Option<&str>) {
+        let image: Option<String> = image.map(|text| text.chars().take(MAX_PROBLEM_CHARS).collect());
+        let mut state = slot.state();
+        if state.awaited_image != image {
+            state.awaited_image = image;
+            self.shared.changed.notify_one();
+        }
+    }
+
+    fn wanted_images(&self, slot: &Slot) -> Wanted {
+        let ledger = self.cell.state();
+        let found = ledger
+            .volumes
+            .mirror(slot.id)
+            .filter(|(_, mirror)| mirror.pair.secondary == Some(self.cell.me()));
+        let Some((key, _)) = found else { return Wanted::default() };
+        let mut images = BTreeSet::new();
+        for (job, record) in ledger.jobs_of(&key.job.owner).filter(|(_, record)| !record.stopped) {
+            let shares = key.index == 0 && record.stored().borrows_volumes_of(&key.job.name);
+            if *job == key.job || shares && record.desired_indexes().next().is_some() {
+                images.extend(record.images.clone());
+            }
+        }
+        Wanted { tenant: ledger.node_ceilings(&key.job.owner).map(|_| key.job.owner.clone()), images }
+    }
+
+    /// Provides the images, and protects them from garbage collection until the future is dropped.
+    async fn keep_images(&self, slot: &Slot, wanted: &Wanted) {
+        let what = format!("cannot fetch a container image for the failover of the disk image {}", slot.id);
+        let mut retry = Retry::new(&self.journal, what, RETRY_INTERVAL);
+        let mut lease = self.images.store().lease();
+        for (name, pinned) in &wanted.images {
+            self.report_awaited(slot, Some(name.as_str()));
+            while let Err(why) = self.provide_image(slot, wanted, name, Pinned(pinned), &mut lease).await {
+                self.report_awaited(slot, Some(format!("{name} ({why})").as_str()));
+                let pause = retry.failed(why);
+                sleep(pause).await;
+            }
+            retry.reset();
+        }
+        self.report_awaited(slot, None);
+        pending().await
+    }
+
+    async fn provide_image(
+        &self,
+        slot: &Slot,
+        wanted: &Wanted,
+        name: &str,
+        pinned: Pinned<'_>,
+        lease: &mut Lease,
+    ) -> Result<(), Refusal> {
+        let images = self.images.charged_to(wanted.tenant.as_deref());
+        // The image of a volume need not be for this architecture.
+        let Some(digest) = own_manifest(name, pinned).ok().or_else(|| pinned.0.parse().ok()) else {
+            return Ok(());
+        };
+        lease.pin(&digest);
+        if images.store().is_unpacked(&digest) {
+            return Ok(());
+        }
+        let charged = images.free_if_shared(name, digest).await;
+        let mut phase = charged.fetch(name, digest);
+        loop {
+            let current = phase.borrow_and_update().clone();
+            if let FetchPhase::Waiting(error) = &current {
+                let why = images.public_text(&error.to_string());
+                self.report_awaited(slot, Some(format!("{name} ({why})").as_str()));
+            }
+            match current {
+                FetchPhase::Done(_) => break,
+                FetchPhase::Failed(error) => {
+                    return Err(Refusal::failed(images.public_text(&error.to_string())));
+                }
+                _ => phase.changed().await.map_err(|_| Refusal::failed("the fetch was interrupted"))?,
+            }
+        }
+        charged.unpack(digest).await.map_err(|refusal| Refusal::failed(images.public_text(&refusal.message)))
+    }
 }

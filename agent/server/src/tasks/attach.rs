@@ -7,8 +7,14 @@ mod local_task;
 mod pipes;
 mod port_forward;
 pub(super) mod retained_files;
-mod wake;
 
+use std::{convert::Infallible, time::Duration};
+
+use agent_core::{
+    event::{Event, SleeperEvent},
+    record::CopyId,
+};
+use agent_member::handles::node_handle::NodeHandle;
 use api::{
     JobName, Reply,
     calls::{self, Declaration, route},
@@ -21,10 +27,13 @@ use gossip::{
 };
 use model::{
     error::{ErrorCode, Refusal},
-    ids::{JobKey, NodeId},
+    ids::{JobKey, NodeId, TaskKey},
 };
 use oci::attach::exec::Exec;
-use tokio::io::{AsyncWrite, copy as pass_bytes};
+use tokio::{
+    io::{AsyncWrite, copy as pass_bytes},
+    time::{Instant, sleep},
+};
 use wire::peer_request::ForwardTarget;
 
 use self::local_task::LocalTask;
@@ -147,7 +156,7 @@ async fn find<'a>(
     if let (true, Some(run)) = (of_files, cx.forwarded.run.as_ref().and_then(|run| run.parse().ok())) {
         return LocalTask::retained(cx, tasks, about, run);
     }
-    wake::wake(&tasks.node, task).await;
+    wake(&tasks.node, task).await;
     match LocalTask::find(cx, tasks, about.clone(), task).await {
         Err(why) if of_files => match retained_files::newest(tasks, task, None).await {
             Some(run) => LocalTask::retained(cx, tasks, about, run),
@@ -191,7 +200,7 @@ async fn begin(
     let mut sink = Sink::new(out, None);
     tokio::select! {
         answered = call.attach(local, read, &mut sink) => answered,
-        never = wake::keep_awake(&local.tasks.node, local.run.copy()) => match never {},
+        never = keep_awake(&local.tasks.node, local.run.copy()) => match never {},
     }
 }
 
@@ -349,6 +358,34 @@ async fn relay_input(read: Incoming<'_>, outgoing: &mut (impl AsyncWrite + Unpin
     if pass_bytes(read, outgoing).await.is_err() {
         // The other node accepts no more input. Do not return: its remaining output contains the reason.
         std::future::pending().await
+    }
+}
+
+// A stream into a task counts as a client: it wakes a sleeping task, and keeps the task awake.
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A command can also run in a container that is not ready yet, so a slow start is not awaited.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+/// This is well below the shortest `count.idle`.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Wakes the task if it is sleeping, and gives it a moment to become ready.
+async fn wake(node: &NodeHandle, key: TaskKey) {
+    let deadline = Instant::now() + MAX_WAIT;
+    while Instant::now() < deadline {
+        let report = node.read(move |core| core.report(key)).await.flatten();
+        let Some(report) = report.filter(|report| report.sleep.is_some()) else { return };
+        let copy = CopyId { key, generation: report.generation };
+        node.tell(Event::Sleeper { copy, event: SleeperEvent::ClientWaiting });
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Keeps the task from falling asleep until the future is dropped.
+async fn keep_awake(node: &NodeHandle, copy: CopyId) -> Infallible {
+    loop {
+        node.tell(Event::Sleeper { copy, event: SleeperEvent::Observed { is_active: true } });
+        sleep(REMINDER_INTERVAL).await;
     }
 }
 

@@ -5,14 +5,13 @@
 //! not copied. Overlayfs uses a detached *idmapped* clone of their mount (`mount_setattr`, Linux 5.19 for overlayfs),
 //! in which files of user 0 on disk are owned by the container's root.
 
-mod detached_mount;
 mod nfs;
 mod syscalls;
 pub(crate) mod user_namespace;
 
 use std::{
     collections::BTreeMap,
-    fs::{self, Permissions},
+    fs::{self, File, Permissions},
     io,
     os::{
         fd::{AsFd, OwnedFd},
@@ -21,13 +20,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use libc::{MOUNT_ATTR_NODEV, MOUNT_ATTR_NOEXEC, MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
 use oci_image::disk::hint;
 use sys::os::{fd_path, if_found, tolerate};
 
-use crate::{bundle::IdMap, delete_tree};
+use crate::{
+    bundle::{IdMap, NfsMount},
+    delete_tree,
+};
 use syscalls::FsContext;
-
-pub(crate) use detached_mount::DetachedMount;
 
 /// The id on the host for `id` of the image. An id that is not mapped would have no valid owner in the container, so
 /// it becomes the container's root.
@@ -280,6 +281,84 @@ impl Drop for Attached<'_> {
     fn drop(&mut self) {
         // The overlay has its own clones. If detaching fails, the mount vanishes with the namespace.
         let _ = nix::mount::umount2(self.0, nix::mount::MntFlags::MNT_DETACH);
+    }
+}
+
+// Mounts of host files and directories that are not attached anywhere yet; for the container's mount namespace.
+
+/// A detached clone of a mount (open_tree(2)).
+pub(crate) struct DetachedMount(OwnedFd);
+
+impl DetachedMount {
+    /// Makes a clone `nosuid` and `nodev`, and adds `more` attributes.
+    fn restricted(part: OwnedFd, more: u64) -> io::Result<DetachedMount> {
+        syscalls::restrict(part.as_fd(), MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | more)?;
+        Ok(DetachedMount(part))
+    }
+
+    /// Clone `path` with all mounts below it, read-only. Follows no symbolic links.
+    pub(crate) fn read_only(path: &Path) -> io::Result<DetachedMount> {
+        DetachedMount::restricted(syscalls::clone_mounts(path)?, MOUNT_ATTR_RDONLY)
+    }
+
+    /// Clones a program's file, read-only. Follows links, so `/proc/self/exe` works even if the file was deleted.
+    pub(crate) fn program(path: &Path) -> io::Result<DetachedMount> {
+        DetachedMount::restricted(syscalls::clone_mount(path)?, MOUNT_ATTR_RDONLY)
+    }
+
+    /// Allows executing programs from this mount.
+    pub(crate) fn executable(self) -> io::Result<DetachedMount> {
+        syscalls::allow_execution(self.0.as_fd()).map(|()| self)
+    }
+
+    /// Clones `path` with all mounts below it, keeping them writable. The top mount gets the id mapping if
+    /// its file system supports that, which NFS does not.
+    pub(crate) fn writable(path: &Path, idmap: Option<&IdMap>) -> io::Result<DetachedMount> {
+        let part = syscalls::clone_mounts(path)?;
+        if let Some(idmap) = idmap {
+            tolerate(libc::EINVAL, syscalls::set_idmap(part.as_fd(), user_namespace::make(idmap)?.as_fd()))?;
+        }
+        DetachedMount::restricted(part, 0)
+    }
+
+    /// Mounts the NFS share `SERVER:/PATH`. Blocks while the server does not respond.
+    pub(crate) fn nfs(source: &str, share: &NfsMount) -> io::Result<DetachedMount> {
+        nfs::mount(source, share).map(DetachedMount)
+    }
+
+    /// Clone a file that the agent has written, so that it can only be read.
+    pub(crate) fn data_file(path: &Path) -> io::Result<DetachedMount> {
+        DetachedMount::restricted(syscalls::clone_mount(path)?, MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOEXEC)
+    }
+
+    /// Forbid changes through this mount.
+    pub(crate) fn make_read_only(&self) -> io::Result<()> {
+        syscalls::restrict(self.0.as_fd(), MOUNT_ATTR_RDONLY)
+    }
+
+    /// Clone a directory that the container owns: files of user 0 on disk belong to the container's root.
+    pub(crate) fn owned(path: &Path, idmap: Option<&IdMap>) -> Result<DetachedMount, Error> {
+        let part = syscalls::clone_mount(path).map_err(Error::io("clone the mount of", path))?;
+        if let Some(idmap) = idmap {
+            syscalls::set_idmap(part.as_fd(), namespace_for(idmap)?.as_fd())
+                .map_err(|source| Error::IdmapUnsupported { path: path.to_owned(), source })?;
+        }
+        DetachedMount::restricted(part, 0).map_err(Error::io("restrict the mount of", path))
+    }
+
+    /// Open the mount's root. The mount can then neither be attached nor changed any more.
+    pub(crate) fn into_file(self) -> io::Result<File> {
+        File::open(sys::os::fd_path(&self.0))
+    }
+
+    /// Attaches the mount to a file or directory in the current mount namespace.
+    pub(crate) fn attach(&self, target: &Path) -> io::Result<()> {
+        syscalls::attach(self.0.as_fd(), target)
+    }
+
+    /// Attaches the mount to an open file or directory.
+    pub(crate) fn attach_to(&self, target: &OwnedFd) -> io::Result<()> {
+        syscalls::attach_at(self.0.as_fd(), target.as_fd(), Path::new(""))
     }
 }
 

@@ -5,7 +5,6 @@
 //! drops the list, in a single entry that nothing can block.
 
 mod cause;
-mod deadlines;
 pub(crate) mod verbs;
 
 use std::{
@@ -427,5 +426,28 @@ impl JobRecord {
         let update = self.update.iter().flat_map(|update| [update.from, update.to]);
         let passed = self.versions.iter().rev().find(|record| record.passed).map(|record| record.version);
         update.chain(passed).chain([self.version]).collect()
+    }
+}
+
+// The deadlines of updates when the placer changes.
+
+/// How often a new placer may extend the deadline without progress in between. More would keep an update open for ever in a
+/// cell whose placer changes all the time.
+const MAX_EXTENSIONS: u32 = 8;
+
+impl Ledger {
+    /// Restarts the deadlines when a new placer takes over, because updates could not progress without a
+    /// placer.
+    pub(crate) fn extend_deadlines(&mut self, now_ms: u64) {
+        for (key, record) in &self.jobs.clone() {
+            let moving =
+                |update: &Update| update.state == UpdateState::Moving && update.extensions < MAX_EXTENSIONS;
+            if record.update.as_ref().is_some_and(moving)
+                && let Some(update) = self.job_mut(key).and_then(|record| record.update.as_mut())
+            {
+                update.extensions += 1;
+                update.progress_ms = now_ms;
+            }
+        }
     }
 }

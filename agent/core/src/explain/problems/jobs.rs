@@ -1,21 +1,20 @@
 //! The problems of one job: at most one of each kind, however many tasks it affects.
 
-mod mirrors;
-mod update;
-
-use api::observe::summary::Condition;
+use api::{documents::mirrors::MirrorState, observe::summary::Condition};
+use ledger::UpdateState;
 use model::{
     ids::JobKey,
     job::Band,
     node::DETECTED_LABELS,
     obstacle::{Infeasible, Obstacle, resource_name},
     problem::{
-        ProblemKind,
+        Problem, ProblemKind,
         Severity::{Broken, Waiting},
     },
     resources::{CPU, DISK, MEMORY},
     task::{Cause, why_not_ready},
     time::Now,
+    util::text::counted,
     volume::UnavailableVolume,
 };
 use placement::{
@@ -27,10 +26,17 @@ use placement::{
 use super::{FailedRun, Found};
 use crate::{
     event::RunId,
+    explain::{
+        doctor::mirrors::{almost_full, state},
+        mirrors::all_of_job,
+    },
     node::total_backoff_ms,
-    place::status::{
-        census::{Census, Counted},
-        condition::has_settled,
+    place::{
+        needs_approval,
+        status::{
+            census::{Census, Counted},
+            condition::has_settled,
+        },
     },
 };
 
@@ -480,5 +486,170 @@ impl<'a> Job<'a> {
             }
             _ => None,
         }
+    }
+}
+
+// The problems of a job's mirrored volumes.
+
+impl Job<'_> {
+    fn mirror_problems(&self) -> [Option<Found>; 3] {
+        let mirrors = all_of_job(self.census.intent(), self.view, self.key);
+        // A resync counts too, so that an alert is resolved only when a failover is possible again.
+        let out_of_sync = mirrors.iter().filter(|it| !it.status.state.is(MirrorState::InSync));
+        [
+            self.merge(ProblemKind::VolumeDegraded, out_of_sync.filter_map(state)),
+            self.diverged(),
+            self.merge(ProblemKind::VolumeFull, mirrors.iter().filter_map(almost_full)),
+        ]
+    }
+
+    /// PROTOCOL mirror-divergence
+    fn diverged(&self) -> Option<Found> {
+        let intent = self.census.intent();
+        // This spares most jobs the search.
+        self.census.wanted.templates().find_map(|task| task.container.mirror_bytes())?;
+        let mut records = intent.volumes.mirrors().filter(|(_, mirror)| mirror.has_diverged);
+        let (aside, from, node) = records.find_map(|(aside, _)| {
+            let record = intent.volumes.get(aside)?;
+            let from = record.set_aside_from.as_ref().filter(|from| from.job == *self.key)?;
+            Some((aside, from, &record.node_name))
+        })?;
+        let cause = format!(
+            "{}/{} lacks some acknowledged writes; they are in the copy {}/{} on {node}",
+            from.job.name, from.index, aside.job.name, aside.index
+        );
+        let mut found = self.problem(ProblemKind::VolumeDiverged, cause);
+        found.problem.index = Some(from.index);
+        let has_reader = intent.jobs.contains_key(&aside.job);
+        let steps = [
+            has_reader.then(|| format!("covey stop {aside} --wait")),
+            Some(format!("covey stop {from} --wait")),
+            intent.volumes.get(from).map(|_| format!("covey volume start-empty {from}")),
+            Some(format!("covey volume rename {aside} {from}")),
+            Some(format!("covey restart {from}")),
+        ];
+        let steps: Vec<String> = steps.into_iter().flatten().collect();
+        found.fix(steps.join(" && "), "continues with that copy, and sets the present data aside");
+        found.fix(format!("covey volume rm {aside}"), "deletes that copy, if you do not need its data");
+        Some(found.broken())
+    }
+
+    /// Makes one problem of the job from those of its tasks.
+    fn merge(&self, kind: ProblemKind, mut of_tasks: impl Iterator<Item = Problem>) -> Option<Found> {
+        let first = of_tasks.next()?;
+        let others = of_tasks.count();
+        let mut found = self.problem(kind, first.cause);
+        if others > 0 {
+            found.problem.cause += &format!("; likewise {}", counted(others, "more task"));
+        }
+        found.problem.index = first.index;
+        found.problem.tasks = others as u32 + 1;
+        found.problem.fixes = first.fixes;
+        Some(found)
+    }
+}
+
+// The problems of a job's update.
+
+/// How long a rolled-back update is listed as a problem.
+const MAX_ROLLED_BACK_AGE_MS: u64 = 3_600_000;
+
+impl Job<'_> {
+    /// Tasks that an open update or a rollback cannot replace: their successors fail or wait, or the version has no place.
+    fn not_replaced(&self) -> Option<Found> {
+        let record = &self.census.wanted.record;
+        let update = record.update.as_ref().filter(|update| update.state != UpdateState::Done)?;
+        let is_open = update.state.is_open();
+        let to = if is_open { update.to } else { record.version };
+        let why = |task: &Counted<'_>| {
+            // A drain has its own problem.
+            let copy =
+                task.copy.filter(|copy| !copy.node.draining && (is_open || copy.report.version != to))?;
+            if let Some(next) = copy.report.successor.as_ref().filter(|next| next.version == to) {
+                let reason = next.reason.as_deref();
+                if next.failures > 0 {
+                    return Some(format!("a successor has failed: {}", reason.unwrap_or("it ended")));
+                }
+                let is_late = self.now.wall_ms.saturating_sub(next.since_ms) > USUAL_START_MS;
+                if let Some(reason) = reason.filter(|_| is_late) {
+                    return Some(format!("a successor is not ready: {}", why_not_ready(reason)));
+                }
+            }
+            let lasting = self.census.obstacles_to_replace(task).iter().find(|obstacle| {
+                !obstacle.reason.is_passing()
+                    && !matches!(obstacle.reason, Infeasible::OtherStage | Infeasible::After { .. })
+            });
+            lasting.map(ToString::to_string)
+        };
+        let (mut found, task) =
+            self.select(ProblemKind::UpdateWaits, ["waits", "wait"], |task| why(task).is_some())?;
+        found.problem.cause += &format!(" for version {}: {}", to.number, why(task)?);
+        found.problem.since_ms = Some(record.changed_ms);
+        found.fix(format!("covey why {}", self.key), "shows what would help");
+        if is_open {
+            found.fix(format!("covey job abort {}", self.key), "aborts the update");
+        }
+        Some(found)
+    }
+
+    /// Reports a job that was rolled back to a version that lacks one of its published ports.
+    fn lacks_published_port(&self) -> Option<Found> {
+        let wanted = self.census.wanted;
+        let job = wanted.job.as_ref().ok()?;
+        let exists = |port| job.has_port(port) || wanted.moved_ports.iter().any(|(new, _)| *new == port);
+        let is_lost = |port| !exists(port) && wanted.record.newest_version_has_port(port);
+        let port = wanted.record.published(job).into_iter().find(|port| is_lost(port.target))?;
+        let cause = format!(
+            "the published port {} does not answer: the job was rolled back to version {}, which has no port {}",
+            port.port, wanted.record.version.number, port.target
+        );
+        let mut found = self.problem(ProblemKind::UpdateFailed, cause);
+        found.fix(format!("covey job history {}", self.key), "shows why; then run the corrected file");
+        Some(found.broken())
+    }
+
+    fn update(&self) -> Option<Found> {
+        let update = self.census.wanted.record.update.as_ref()?;
+        let key = self.key;
+        let to = update.to.number;
+        let since_ms = update.ended_ms.unwrap_or(update.progress_ms);
+        let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_ROLLED_BACK_AGE_MS;
+        let why = update.reason_text().unwrap_or_else(|| "it failed".into());
+        let (state, command, text) = match (update.state, update.failed) {
+            (UpdateState::Halted, _) => {
+                (format!("is halted: {why}"), format!("job resume {key}"), "tries again")
+            }
+            (UpdateState::Back, Some(index)) if is_recent => {
+                let state = format!(
+                    "was rolled back: {why}; the job has version {} again, and this is listed for an hour as a reminder",
+                    self.census.wanted.record.version.number
+                );
+                (state, format!("logs --previous {key}/{index}"), "shows the output of the failed run")
+            }
+            (UpdateState::Paused, _) => {
+                ("is paused".into(), format!("job resume {key}"), "continues the update")
+            }
+            _ if needs_approval(self.census.wanted) => {
+                let all = self.census.wanted.record.last_count();
+                let state = format!("waits for approval after {} of {all} tasks", update.released.len());
+                (state, format!("job promote {key}"), "begins the next stage")
+            }
+            _ => return None,
+        };
+        let has_failed = matches!(update.state, UpdateState::Halted | UpdateState::Back);
+        let kind = if has_failed { ProblemKind::UpdateFailed } else { ProblemKind::UpdateWaits };
+        let mut found = self.problem(kind, format!("the update to version {to} {state}"));
+        found.problem.since_ms = Some(since_ms);
+        found.problem.index = update.failed;
+        found.problem.tasks = update.released.len() as u32;
+        found.problem.severity = if update.state == UpdateState::Halted { Broken } else { Waiting };
+        found.fix(format!("covey {command}"), text);
+        if update.state.is_open() {
+            found.fix(
+                format!("covey job abort {key}"),
+                format!("rolls back to version {}", update.from.number),
+            );
+        }
+        Some(found)
     }
 }

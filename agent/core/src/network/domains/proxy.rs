@@ -1,24 +1,24 @@
 //! The proxy: a system job with Caddy on the public nodes, and its configuration (PROTOCOL stable-proxy).
 
 pub mod budget;
-mod job;
 mod logging;
-mod reloads;
 mod routes;
-mod servers;
 pub mod shedding;
 mod supplied;
 mod tls;
 mod trusted;
 mod upstream;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use ledger::{JobRoute, Sealed, SecretKey};
+use ledger::{JobRoute, ROOT, Sealed, SecretKey};
+use model::{ids::JobKey, job::quantity::parse_bytes};
 use serde_json::{Value, json};
 
-pub use self::job::{CONFIGURATION, Change, change, key};
-pub use self::reloads::reload_pause;
+use self::{
+    budget::{TRUSTED_PROXIES_VARIABLE, heap_limit},
+    tls::Served,
+};
 use super::Domains;
 
 /// Larger secrets are not decrypted for the configuration.
@@ -73,9 +73,9 @@ pub fn configuration<E>(
     let mut configuration = json!({
         // Use a Unix socket, because every task on the node's network could reach a TCP port.
         "admin": { "listen": "unix//tmp/admin.sock", "config": { "persist": false } },
-        "apps": { "http": { "servers": servers::servers(&inputs, &served) }, "tls": served.app },
+        "apps": { "http": { "servers": servers(&inputs, &served) }, "tls": served.app },
     });
-    upstream::configure(&mut configuration, &domains.routes, reloads::stream_close_delay(domains));
+    upstream::configure(&mut configuration, &domains.routes, stream_close_delay(domains));
     logging::configure(&mut configuration);
     Ok(configuration)
 }
@@ -83,4 +83,227 @@ pub fn configuration<E>(
 /// Returns a handler that answers every request itself. Caddy expands placeholders in `body`.
 fn answer(status: u16, body: &str) -> Value {
     json!({ "handler": "static_response", "status_code": status, "body": body })
+}
+
+// Limits what reloads cost in a cell with many routes. With 1,000 routes, a reload takes Caddy a second of CPU
+// time, and each old configuration that still has a WebSocket keeps 9 MB of memory.
+
+const PAUSE_PER_ROUTE: Duration = Duration::from_millis(10);
+/// With more routes, WebSockets must not keep old configurations in memory for long.
+const MAX_ROUTES_WITH_LASTING_STREAMS: usize = 100;
+
+/// Returns how long the placer collects further changes after it has built a configuration.
+pub fn reload_pause(domains: &Domains) -> Duration {
+    PAUSE_PER_ROUTE * domains.routes.len() as u32
+}
+
+/// Returns how long WebSockets survive a reload. Together with [`reload_pause`], a minute limits the old
+/// configurations to about 60 MB.
+fn stream_close_delay(domains: &Domains) -> &'static str {
+    if domains.routes.len() <= MAX_ROUTES_WITH_LASTING_STREAMS { "720h" } else { "1m" }
+}
+
+// The proxy's system job.
+
+/// The name of the job.
+const NAME: &str = model::job::eligibility::PROXY_JOB;
+/// The name of the root-owned secret that holds the proxy's configuration.
+pub const CONFIGURATION: &str = model::job::eligibility::PROXY_CONFIGURATION;
+/// Marks the job as covey's own. Another job of this name is left alone.
+const LABEL: &str = "covey";
+
+/// Returns the key of the proxy job.
+pub fn key() -> JobKey {
+    JobKey { owner: ROOT.into(), name: NAME.into() }
+}
+
+/// What to do with the proxy's job.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Change {
+    /// Submit this document.
+    Submit(Value),
+    /// Stop and delete the job.
+    Remove,
+}
+
+/// Returns the change that the proxy job needs, if any. The job exists as long as any job has a domain.
+///
+/// An admin's edits are preserved except for the image and the variables that covey derives. A job that they
+/// stopped is not restarted.
+pub fn change(domains: &Domains) -> Option<Change> {
+    let image = domains.settings.proxy_image();
+    match &domains.proxy {
+        None if domains.routes.is_empty() => None,
+        None => with_settings(job(image), domains).map(Change::Submit),
+        Some(record) if record.stored().label(LABEL) != Some("proxy") => None,
+        Some(_) if domains.routes.is_empty() => Some(Change::Remove),
+        Some(record) if record.stopped => None,
+        Some(record) => {
+            let current = record.document.value();
+            with_settings(current.clone(), domains).filter(|wanted| *wanted != current).map(Change::Submit)
+        }
+    }
+}
+
+/// Sets the image and the derived variables. A changed variable restarts the proxy, and so its node counts all
+/// connections against the new budget.
+fn with_settings(mut document: Value, domains: &Domains) -> Option<Value> {
+    *document.pointer_mut("/task/image")? = domains.settings.proxy_image().into();
+    let memory = &document["task"]["memory"];
+    let memory_bytes = memory.as_u64().or_else(|| parse_bytes(memory.as_str()?).ok());
+    let trusted = Some(trusted::networks(domains).join(",")).filter(|list| !list.is_empty());
+    let task = document.get_mut("task")?.as_object_mut()?;
+    let env = task.entry("env").or_insert_with(|| json!({})).as_object_mut()?;
+    for (name, value) in [("GOMEMLIMIT", memory_bytes.map(heap_limit)), (TRUSTED_PROXIES_VARIABLE, trusted)] {
+        match value {
+            Some(value) => env.insert(name.to_owned(), value.into()),
+            None => env.remove(name),
+        };
+    }
+    Some(document)
+}
+
+fn job(image: &str) -> Value {
+    let path = format!("/run/secrets/{CONFIGURATION}");
+    json!({
+        "name": NAME,
+        "kind": "system",
+        "band": "production",
+        "labels": { LABEL: "proxy" },
+        "require": ["public=true"],
+        "tolerate": ["*"],
+        "task": {
+            "image": image,
+            "command": ["caddy", "run", "--config", path],
+            "secrets": [{ "name": CONFIGURATION, "command": ["caddy", "reload", "--config", path] }],
+            // Near its heap limit, Go spends much of its CPU time on collecting garbage. A higher maximum would
+            // let strangers raise the proxy's request until it displaces the node's tasks.
+            "cpu": { "min": "500m", "max": 1 },
+            "memory": "512MiB",
+            "network": "host",
+            "ports": ["health"],
+            "health": { "http": "/", "port": "health", "timeout": "5s" },
+            // In a user namespace, the proxy could not bind the node's ports 80 and 443. It runs as non-root,
+            // with no other capability.
+            "privileges": { "host_users": true, "capabilities": ["NET_BIND_SERVICE"] },
+            "user": "65532:65532",
+            "volumes": [{ "path": "/tmp", "tmpfs": "16MiB" }],
+            "env": { "XDG_CONFIG_HOME": "/tmp", "XDG_DATA_HOME": "/tmp" },
+        },
+    })
+}
+
+// The proxy's listeners: their limits, and what they believe about a client.
+
+/// Go accepts another 4 KiB over HTTP/1.
+const MAX_HEADER_BYTES: u32 = 16 << 10;
+
+/// The headers from which applications read the client's address, or the original scheme, host or path.
+const FORGEABLE_HEADERS: &[&str] = &[
+    // CGI, PHP and WSGI cannot tell `X_Real-IP` or `X.Real.IP` from `X-Real-IP`.
+    "*_*",
+    "*.*",
+    "*Forwarded*",
+    "*Client-IP",
+    "*ClientIP",
+    "*Connecting-IP*",
+    "*Real-IP",
+    "CF-Pseudo-IPv4",
+    "CloudFront-Viewer-Address",
+    // CGI turns this header into `HTTP_PROXY`, which redirects the application's own requests ("httpoxy").
+    "Proxy",
+    "X-AppEngine-Remote-Addr",
+    "X-AppEngine-User-IP",
+    "X-Azure-SocketIP",
+    "X-Envoy-External-Address",
+    "X-Original-URL",
+    "X-Originating-IP",
+    "X-ProxyUser-IP",
+    "X-Remote-Addr",
+    "X-Remote-IP",
+    "X-Rewrite-URL",
+];
+
+/// Builds Caddy's HTTP servers, by name.
+fn servers(inputs: &Inputs<'_>, served: &Served) -> Value {
+    let trusted = trusted::networks(inputs.domains);
+    let mut secure = vec![identify_client("https")];
+    secure.extend_from_slice(&served.https);
+    let mut https = server(":443", &secure, &trusted);
+    https["tls_connection_policies"] = served.connection_policies.clone();
+    https["strict_sni_host"] = true.into();
+    let mut servers = json!({
+        "https": https,
+        "http": server(":80", &plain_routes(served, &trusted), &trusted),
+        "health": server(":{env.PORT_health}", &[json!({ "handle": [answer(200, "")] })], &[]),
+    });
+    if let Some(routes) = &served.certificate_routes {
+        servers["certificates"] = server(&format!("127.0.0.1:{CERTIFICATE_PORT}"), routes, &[]);
+    }
+    servers
+}
+
+fn server(listen: &str, routes: &[Value], trusted: &[String]) -> Value {
+    let mut server = json!({
+        "listen": [listen],
+        "routes": routes,
+        "protocols": ["h1", "h2"],
+        "max_header_bytes": MAX_HEADER_BYTES,
+        "read_header_timeout": "10s",
+        "idle_timeout": "2m",
+        "automatic_https": { "disable": true },
+    });
+    if !trusted.is_empty() {
+        server["trusted_proxies"] = json!({ "source": "static", "ranges": trusted });
+        // Reads `X-Forwarded-For` from the right, because a balancer appends to what the client has sent.
+        server["trusted_proxies_strict"] = 1.into();
+    }
+    server
+}
+
+/// Returns a route that replaces the headers about the client. Only the first matching route of a group runs.
+fn identify_client(scheme: &str) -> Value {
+    let client = ["{http.vars.client_ip}"];
+    let known = json!({ "X-Real-IP": client, "X-Forwarded-For": client, "X-Forwarded-Proto": [scheme] });
+    // Caddy does not forward the headers that `Connection` names, so a client could use it to hide its address.
+    let unlisted =
+        json!({ "Connection": [{ "search_regexp": "(?i)x-real-ip|x-forwarded", "replace": "ignored" }] });
+    json!({
+        "group": "client",
+        // A single handler would delete the headers after setting them.
+        "handle": [
+            { "handler": "headers", "request": { "delete": FORGEABLE_HEADERS } },
+            { "handler": "headers", "request": { "set": known, "replace": unlisted } },
+        ],
+    })
+}
+
+/// Returns the routes of port 80. If a trusted proxy has terminated TLS, a redirect to HTTPS would loop, so the
+/// request gets the routes of port 443 instead.
+fn plain_routes(served: &Served, trusted: &[String]) -> Vec<Value> {
+    let was_secure =
+        json!({ "remote_ip": { "ranges": trusted }, "header": { "X-Forwarded-Proto": ["https"] } });
+    let mut routes = Vec::new();
+    if !trusted.is_empty() {
+        let mut route = identify_client("https");
+        route["match"] = json!([was_secure]);
+        routes.push(route);
+    }
+    routes.push(identify_client("http"));
+    for route in &served.http {
+        if !trusted.is_empty() && is_redirect_to_https(route) {
+            let secure = json!({ "match": route["match"], "handle": subroute(&served.https) });
+            routes.push(json!({ "match": [was_secure], "handle": subroute(&[secure]) }));
+        }
+        routes.push(route.clone());
+    }
+    routes
+}
+
+fn is_redirect_to_https(route: &Value) -> bool {
+    route["handle"][0]["headers"]["Location"][0] == "https://{http.request.host}{http.request.uri}"
+}
+
+fn subroute(routes: &[Value]) -> Value {
+    json!([{ "handler": "subroute", "routes": routes }])
 }

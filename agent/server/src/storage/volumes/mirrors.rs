@@ -1,22 +1,29 @@
 //! The commands for mirrored volumes (`copies = 2`).
 
 mod moving;
-mod verify;
 
-use agent_control::roster::find_node;
+use std::{sync::Arc, time::Duration};
+
+use agent_control::{errors::invalid, roster::find_node};
 use agent_core::explain::mirrors::{self, promotion};
-use agent_member::journal::of_job;
+use agent_member::{cell::peers::AskError, journal::of_job};
+use agent_node::runner::Containers;
 use api::{
     EventRecord, JobName, calls,
     documents::{
         Single,
-        mirrors::{CopyPromoted, TaskMirror},
+        mirrors::{CopyPromoted, MirrorState, TaskMirror, VolumesVerified},
     },
 };
 use host::clock;
 use ledger::{Command, MirrorChange, MirrorStep, PairChange, level::LEVEL_2_1};
-use model::{error::Refusal, volume::VolumeKey};
+use model::{error::Refusal, ids::NodeId, volume::VolumeKey};
 use placement::{intent::Intent, view::View};
+use tokio::time::sleep;
+use wire::{
+    mirrors::{MirrorRequest, MirrorResponse, Verification},
+    peer_request::ask,
+};
 
 use crate::request::{
     change::ChangeHandler,
@@ -24,6 +31,7 @@ use crate::request::{
     context::Context,
     forward::ForwardError,
     gather,
+    handler::{Client, DirectHandler, Responded},
     read::{Query, ReadHandler},
 };
 
@@ -109,5 +117,68 @@ impl ChangeHandler for calls::PromoteCopy {
             MirrorChange::Pair { revision: mirror.pair.revision, change: PairChange::ForcePrimary(node) };
         cx.commit(Command::Mirror(MirrorStep { key: key.clone(), id: mirror.id, change }), event).await?;
         Ok(CopyPromoted { owner: key.job.owner, job: key.job.name, index: key.index, node: name, loss })
+    }
+}
+
+// `covey volume verify`. The primary's mirror process compares the copies, and this node polls it.
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+impl DirectHandler for calls::VerifyVolumes {
+    type State = Arc<Containers>;
+
+    async fn respond(self, cx: &Context<'_>, local: &Arc<Containers>, client: Client<'_>) -> Responded<Self> {
+        let mirror = read_state(cx, &self.job, self.index).await?.document;
+        if !mirror.status.state.is(MirrorState::InSync) && mirror.status.differing_bytes.is_none() {
+            let message = format!("the volumes are {}", mirror.status.summary());
+            return Err(Refusal::conflict(
+                message,
+                "try again when `covey volume ls` shows that they are in sync",
+            )
+            .into());
+        }
+        cx.cell.catch_up().await;
+        let key = holder(cx, &self.job, self.index);
+        let record = mirrors::find(&cx.ledger().volumes, &key)?.clone();
+        let mut start = true;
+        loop {
+            let request = MirrorRequest::Verify { id: record.id, start, repair: self.repair };
+            match ask(cx, local, record.pair.primary, request).await? {
+                Verification::Running { percent } => {
+                    client
+                        .out
+                        .progress(&format!("comparing the copies: {percent} %"), percent.into(), 100)
+                        .await?;
+                }
+                Verification::Finished { differing_bytes } => {
+                    let identical = differing_bytes == 0;
+                    let repairing = self.repair && !identical;
+                    return Ok(VolumesVerified { mirror, identical, differing_bytes, repairing });
+                }
+            }
+            start = false;
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+async fn ask(
+    cx: &Context<'_>,
+    local: &Containers,
+    primary: NodeId,
+    request: MirrorRequest,
+) -> Result<Verification, Refusal> {
+    let response = match primary == cx.cell.me() {
+        true => Ok(local.mirrors.answer(primary, request).await?),
+        false => cx.cell.peers.ask(primary, &ask::Mirror(request)).await,
+    };
+    match response {
+        Ok(MirrorResponse::Verification(verification)) => Ok(verification),
+        Ok(_) => Err(invalid("unexpected response")),
+        Err(AskError::Refused { refusal, .. }) => Err(refusal),
+        Err(error) => {
+            let message = format!("cannot query {}: {}", cx.cell.name(primary), error.without_node_name());
+            Err(Refusal::unreachable(message, "`covey node ls` shows whether it is alive"))
+        }
     }
 }

@@ -2,21 +2,20 @@
 
 mod outcomes;
 mod removal;
-mod rerunning;
 mod rolling_back;
-mod starting;
+
+use std::collections::BTreeMap;
 
 use api::{
     calls,
     documents::{
         change::{Changed, StoppedHere},
-        job::JobSummary,
+        job::{JobState, JobSummary},
     },
 };
-use model::job::Kind;
-use serde_json::Value;
+use model::{ids::base_name, job::Kind, task::State};
+use serde_json::{Value, json};
 
-pub(crate) use self::{outcomes::Outcomes, removal::remove, rolling_back::rollback, starting::start};
 use super::{
     goal::Goal,
     stop_order::StopOrder,
@@ -25,7 +24,7 @@ use super::{
 use crate::{
     args::{
         jobs::{
-            select::{Restart, Scale, Stop},
+            select::{Restart, Scale, Start, Stop},
             targets::Name,
         },
         values::names::Target,
@@ -33,9 +32,11 @@ use crate::{
     commands::waiting::limited,
     failure::Failure,
     jobfile,
-    output::{counted, printable},
+    output::{counted, current_user, printable},
     session::Session,
 };
+
+pub(crate) use self::{outcomes::Outcomes, removal::remove, rolling_back::rollback};
 
 /// What happens to the job's volumes, as the end of a sentence.
 fn about_volumes(done: &Changed) -> &'static str {
@@ -94,7 +95,7 @@ async fn stop_here(names: &[Name], session: &Session) -> Result<(), Failure> {
 
 pub(crate) async fn restart(args: Restart, session: &Session) -> Result<(), Failure> {
     if args.failed {
-        return rerunning::rerun_failed(args, session).await;
+        return rerun_failed(args, session).await;
     }
     let mut resolved = resolve(&args.targets, session).await?;
     // A schedule has no tasks of its own.
@@ -214,4 +215,119 @@ fn keeps_data(document: Value, name: &str) -> Result<bool, Failure> {
 
 fn is_kind(item: &Item, kind: Kind) -> bool {
     item.summary.as_ref().is_some_and(|job: &JobSummary| job.kind.is(kind))
+}
+
+// `covey restart --failed`.
+
+async fn rerun_failed(args: Restart, session: &Session) -> Result<(), Failure> {
+    let mut resolved = resolve(&args.targets, session).await?;
+    resolved.narrow("is a batch job", |item| is_kind(item, Kind::Batch))?;
+    let mut outcomes = Outcomes::new(&resolved, session);
+    for target in resolved.targets() {
+        let response = rerun(target, session).await;
+        outcomes.add(target, response, |done: &Changed| match done.changed {
+            true => format!("{target} is running its failed tasks again"),
+            false => format!("{target} has no failed tasks"),
+        })?;
+    }
+    outcomes.finish(Goal::Ready, args.wait).await
+}
+
+/// Returns the response to the last restart.
+async fn rerun(target: &Target, session: &Session) -> Result<Value, Failure> {
+    let restart = |index| calls::Restart { job: target.job.clone(), index };
+    let details = session.read(calls::ShowJob { job: target.job.clone() }).await?;
+    if !details.job.kind.is(Kind::Batch) {
+        return Err(Failure::Arguments(format!("--failed needs a batch job, and {} is not one", target.job)));
+    }
+    // A job of which only a summary is left lists no tasks. The agent then explains why it cannot run again.
+    if details.job.state.is(JobState::Failed) && (target.index.is_none() || details.tasks.is_empty()) {
+        // Nothing runs any more, and a restart skips the tasks that have succeeded.
+        return session.ask(restart(target.index)).await;
+    }
+    let mut done = json!({"name": details.job.name, "owner": details.job.owner, "changed": false});
+    for task in &details.tasks {
+        if task.state.is(State::Failed)
+            && !task.stopped
+            && target.index.is_none_or(|index| index == task.index)
+        {
+            done = session.ask(restart(Some(task.index))).await?;
+        }
+    }
+    Ok(done)
+}
+
+// `covey start`.
+
+pub(crate) async fn start(args: Start, session: &Session) -> Result<(), Failure> {
+    let mut resolved = resolve(&args.targets, session).await?;
+    for item in resolved.items.iter().filter(|item| stays_pruned(item)) {
+        let name = printable(&item.target.to_string()).into_owned();
+        say!("note: {name} stays stopped, because it was pruned; `covey start {name}` starts it");
+    }
+    resolved.items.retain(|item| !stays_pruned(item));
+    // A migration that has completed does not run again with its stack.
+    resolved.narrow("can be started", |item| {
+        let name = item.target.job.name.as_str();
+        base_name(name) == name && (is_stopped_job(item) || !item.has_ended())
+    })?;
+    let mut by_owner = BTreeMap::<&str, Vec<&Target>>::new();
+    let mut others = Vec::new();
+    for item in &resolved.items {
+        if resolved.single().is_none() && is_stopped_job(item) {
+            let owner = item.target.job.owner.as_deref().unwrap_or(current_user());
+            by_owner.entry(owner).or_default().push(&item.target);
+        } else {
+            others.push(&item.target);
+        }
+    }
+    let mut outcomes = Outcomes::new(&resolved, session);
+    // An owner's jobs are started in one request, so that the cell orders them by their dependencies.
+    for (owner, targets) in by_owner {
+        let names = targets.iter().map(|target| target.job.name.clone()).collect();
+        let started = session.read(calls::StartAll { names, owner: Some(owner.to_owned()) }).await?;
+        for (target, done) in targets.into_iter().zip(started.items) {
+            outcomes.add(target, Ok(json!(done)), |done: &Changed| describe(target, done))?;
+        }
+    }
+    for target in others {
+        let response = start_one(target, session).await;
+        outcomes.add(target, response, |done: &Changed| describe(target, done))?;
+    }
+    outcomes.finish(Goal::Ready, args.wait).await
+}
+
+fn stays_pruned(item: &Item) -> bool {
+    matches!(item.source, Source::Stack(_) | Source::Selector)
+        && item.summary.as_ref().is_some_and(|job| job.pruned)
+}
+
+fn is_stopped_job(item: &Item) -> bool {
+    item.target.index.is_none() && item.summary.as_ref().is_some_and(|job| job.state.is(JobState::Stopped))
+}
+
+/// Starts a job or a task. For a job that is not stopped, starts the tasks that were stopped by their index.
+async fn start_one(target: &Target, session: &Session) -> Result<Value, Failure> {
+    let call = |index| calls::Start { job: target.job.clone(), index };
+    if let Some(index) = target.index {
+        return session.ask(call(index)).await;
+    }
+    let job = calls::StartAll { names: vec![target.job.name.clone()], owner: target.job.owner.clone() };
+    let mut done = session.ask(job).await?["items"][0].clone();
+    if done["changed"] == true {
+        return Ok(done);
+    }
+    let details = session.read(calls::ShowJob { job: target.job.clone() }).await?;
+    for task in details.tasks.iter().filter(|task| task.stopped) {
+        done = session.ask(call(task.index)).await?;
+    }
+    Ok(done)
+}
+
+fn describe(target: &Target, done: &Changed) -> String {
+    match (done.changed, done.scheduled) {
+        (false, _) => format!("{target} is already started"),
+        (true, true) => format!("{target} runs on its schedule again"),
+        (true, false) => format!("{target} is starting"),
+    }
 }

@@ -1,7 +1,6 @@
 //! `covey run IMAGE`: a job whose one task runs once. Its output is shown, and the job is removed when it has ended.
 //! With `-d`, the job is a service that stays.
 
-mod attached;
 mod definition;
 
 use std::{collections::BTreeSet, env, future::pending, pin::pin, time::Duration};
@@ -11,12 +10,14 @@ use api::{
     documents::{
         Single,
         change::{Submitted, SubmittedAll},
+        images::ImagePorts,
         job::{JobDetails, JobState},
         task::Task,
     },
 };
 use model::{
     error::ErrorCode,
+    job::expand::expand,
     obstacle::format_amount,
     resources::MEMORY,
     task::{Cause, State},
@@ -41,6 +42,7 @@ use crate::{
     document,
     failure::Failure,
     jobfile::{self, DocumentOverride, JobFile},
+    os::{self, Input},
     output::{self, Output, describe_exit, printable},
     session::{Session, random_bits},
 };
@@ -72,12 +74,12 @@ pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
     if args.detach {
         return detach(&args, file, task.job, session).await;
     }
-    let has_input = args.image.interactive || args.image.tty || attached::is_input_redirected();
+    let has_input = args.image.interactive || args.image.tty || is_input_redirected();
     let mut command = None;
     if has_input && session.out.is_json() {
         say!("note: with --json, standard input is not passed to the task");
     } else if has_input {
-        let words = attached::take_command(&mut file, session).await?;
+        let words = take_command(&mut file, session).await?;
         command = Some(TaskCommand { command: words, tty: args.image.tty, ..TaskCommand::default() });
     }
     // Install the handlers before creating the job, so that it is always removed.
@@ -362,4 +364,49 @@ async fn remove(task: &TaskName, session: &Session) -> Result<(), Failure> {
     // Does nothing if the job has ended.
     stop(task, session).await?;
     session.ask(calls::DeleteJob { job: task.job.clone() }).await.map(drop)
+}
+
+// Runs an image with the user's standard input or terminal.
+//
+// A task's main process cannot read from a client. The task therefore runs a placeholder, and the command runs beside
+// it as in `covey exec`.
+
+/// Whether standard input is a pipe or a file.
+fn is_input_redirected() -> bool {
+    os::input() != Input::Other
+}
+
+/// Replaces the command in the job's document with the placeholder, and returns the command.
+async fn take_command(file: &mut JobFile, session: &Session) -> Result<Vec<String>, Failure> {
+    let task = &file.job.task;
+    let mut command = Vec::new();
+    if task.command.is_none() {
+        let image = inspect(file.document["task"]["image"].as_str().unwrap_or_default(), session).await?;
+        command.extend(image.entrypoint);
+        if task.container.args.is_none() {
+            command.extend(image.cmd);
+        }
+    }
+    for word in task.command.iter().chain(&task.container.args).flatten() {
+        let unknown = |why| Failure::Arguments(format!("{why}; to use a task's variables, add < /dev/null"));
+        command.push(expand(word, &task.env).map_err(unknown)?);
+    }
+    if command.is_empty() {
+        return Err(Failure::Arguments("the image names no program: covey run IMAGE -- CMD".into()));
+    }
+    let task = &mut file.document["task"];
+    task["command"] = json!([api::SUPERVISOR_PATH]);
+    task["args"] = json!([api::SUPERVISOR_HOLD]);
+    task["init"] = json!(true);
+    task["stop_signal"] = json!("SIGTERM");
+    Ok(command)
+}
+
+async fn inspect(image: &str, session: &Session) -> Result<ImagePorts, Failure> {
+    let Some(path) = image.strip_prefix("file://") else {
+        return session.read(calls::InspectImage { reference: image.to_owned() }).await;
+    };
+    // Such an image is built only when the job is submitted. Its entry point has the name of the file.
+    let name = path.rsplit('/').next().unwrap_or(path);
+    Ok(ImagePorts { entrypoint: vec![format!("/{name}")], ..ImagePorts::default() })
 }
