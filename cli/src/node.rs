@@ -84,12 +84,12 @@ pub(crate) fn dev(socket: Option<PathBuf>, out: &Output) -> Result<(), Failure> 
         .map_err(Failure::system("create a temporary directory"))?;
     agent::log_to_stderr("error");
     end_with_the_terminal();
-    let options = args::Agent {
+    let options = Agent {
         data: Some(temp.path().join("data")),
         cell: Some("dev".into()),
         // Listen on loopback, so that other machines cannot connect.
         listen: Some((Ipv4Addr::LOCALHOST, 0).into()),
-        ..args::Agent::default()
+        ..Agent::default()
     };
     let mut config =
         Config { dev: true, registries: Default::default(), ..agent::configure(options, socket)? };

@@ -308,7 +308,7 @@ impl ClientCredentials {
 
     /// Returns when the certificate expires and the user must log in again.
     pub fn expires_at(&self) -> Result<SystemTime, TlsError> {
-        verify::validity(&self.chain[0], &self.chain[1]).map(|(_, until)| until)
+        validity(&self.chain[0], &self.chain[1]).map(|(_, until)| until)
     }
 
     /// The configuration for connecting to members, by `any_server_name`.

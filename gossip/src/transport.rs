@@ -213,7 +213,7 @@ impl Transport {
         let _ = UdpSocketState::new((&socket).into())
             .and_then(|state| state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER_BYTES));
         let invitations = socket.try_clone().map_err(port)?;
-        let runtime = Arc::new(quinn::TokioRuntime);
+        let runtime = Arc::new(TokioRuntime);
         // The reset key is stable across restarts. Packets for connections from before a restart therefore
         // get a stateless reset, and peers need not wait for a timeout.
         let reset = hmac::Key::new(hmac::HMAC_SHA256, me.derive_secret("covey quic reset").as_ref());
@@ -353,7 +353,7 @@ impl Transport {
             }
         };
         // Unreachable peers never acknowledge the close, so a timeout is expected.
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, idle).await;
+        let _ = timeout(CLOSE_TIMEOUT, idle).await;
     }
 
     /// Returns the open connection, or opens one. Concurrent callers share one attempt. Must run within the runtime.
@@ -383,7 +383,7 @@ async fn connect(
 ) -> Result<Connection, ConnectError> {
     let connecting = endpoint.connect_with(config, addr, name);
     let connecting = connecting.map_err(|source| ConnectError::Dial { to: to.to_string(), source })?;
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+    let connected = timeout(CONNECT_TIMEOUT, connecting).await;
     let connected = connected.map_err(|_| ConnectError::Silent { to: to.to_string() })?;
     connected.map_err(|source| match conflicts::is_other_version(&source) {
         true => ConnectError::OtherVersion { to: to.to_string() },
@@ -567,7 +567,7 @@ impl Transport {
     fn open_mesh_endpoint(&self, addr: SocketAddr) -> io::Result<()> {
         let socket = UdpSocket::bind(addr)?;
         let _within_runtime = self.shared.runtime.enter();
-        let runtime = Arc::new(quinn::TokioRuntime);
+        let runtime = Arc::new(TokioRuntime);
         let mut listener = self.shared.mesh_listener.lock();
         let endpoint =
             Endpoint::new(listener.config.clone(), Some(listener.server.clone()), socket, runtime)?;

@@ -858,7 +858,7 @@ mod pressure_trigger_tests {
         let sent = unsafe { libc::send(other.as_raw_fd(), b"!".as_ptr().cast(), 1, libc::MSG_OOB) };
         assert_eq!((sent, alarm.wait(Duration::from_secs(60))), (1, TriggerEvent::Pressure));
 
-        let (reader, writer) = std::io::pipe().unwrap();
+        let (reader, writer) = io::pipe().unwrap();
         drop(reader);
         assert_eq!(
             PressureTrigger(File::from(OwnedFd::from(writer))).wait(Duration::from_secs(60)),

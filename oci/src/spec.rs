@@ -137,7 +137,7 @@ pub struct HostFeatures {
 impl HostFeatures {
     /// Detect the features of this machine.
     pub fn detect() -> HostFeatures {
-        let sys_resource = caps::has_cap(None, caps::CapSet::Effective, caps::Capability::CAP_SYS_RESOURCE);
+        let sys_resource = caps::has_cap(None, CapSet::Effective, caps::Capability::CAP_SYS_RESOURCE);
         let nofile = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE);
         HostFeatures {
             sys_resource: sys_resource.unwrap_or(false),

@@ -346,7 +346,7 @@ impl Supervisor {
             // SAFETY: the set and the time, if there is one, outlive the call.
             match unsafe { libc::sigtimedwait(self.signals.as_ref(), std::ptr::null_mut(), time) } {
                 libc::SIGCHLD => {}
-                -1 if nix::errno::Errno::last() == nix::errno::Errno::EAGAIN => return WaitResult::Timeout,
+                -1 if Errno::last() == Errno::EAGAIN => return WaitResult::Timeout,
                 -1 => {}
                 number => {
                     // Images use many different stop signals, so treat every signal except these as a request
@@ -441,8 +441,8 @@ fn kill_remaining_processes() {
         let children = std::fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
         let mut has_killed = false;
         for child in children.split_whitespace().filter_map(|pid| pid.parse::<i32>().ok()) {
-            let child = nix::unistd::Pid::from_raw(child);
-            if nix::sys::signal::kill(child, Signal::SIGKILL).is_ok() {
+            let child = Pid::from_raw(child);
+            if kill(child, Signal::SIGKILL).is_ok() {
                 has_killed |= nix::sys::wait::waitpid(child, None).is_ok();
             }
         }

@@ -307,7 +307,7 @@ pub async fn asked(
     from: NodeId,
     question: &PeerRequest,
 ) -> Option<PeerResponse> {
-    let now = host::clock::system_time();
+    let now = clock::system_time();
     let authority = held.authority();
     let renewed = |certificate| PeerResponse::Renewed { certificate };
     let answer = match question {

@@ -81,7 +81,7 @@ impl ReadHandler for calls::SummarizeNode {
     fn query(self, _: &Context<'_>) -> Query<Self::Response> {
         Query::from_survey(move |view| {
             let name = &self.node;
-            let node = agent_control::roster::find_node(&view.seen.ledger, name)?;
+            let node = find_node(&view.seen.ledger, name)?;
             let unknown = || no_quorum(format!("the placer does not know the node {name} yet"));
             view.survey.node(view.core, view.seen, node, view.may_read).ok_or_else(unknown)
         })

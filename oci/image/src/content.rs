@@ -548,7 +548,7 @@ impl Store {
     }
 
     /// The record of a name; `None` if it is missing or unreadable.
-    pub fn record(&self, reference: &Reference) -> Option<Record> {
+    pub(crate) fn record(&self, reference: &Reference) -> Option<Record> {
         read_record(&self.name_path(reference)).ok().flatten()
     }
 }
@@ -669,7 +669,7 @@ impl IncomingBlob {
 impl Store {
     /// The size of a stored blob; `None` if it is missing. Its content is not verified again.
     pub fn blob_size(&self, digest: &Digest) -> Option<u64> {
-        self.blob_path(digest).metadata().ok().filter(std::fs::Metadata::is_file).map(|meta| meta.len())
+        self.blob_path(digest).metadata().ok().filter(fs::Metadata::is_file).map(|meta| meta.len())
     }
 
     /// Open a blob, and return its size.

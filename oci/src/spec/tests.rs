@@ -41,7 +41,7 @@ fn the_spec_matches_the_golden_file() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/config.json");
     let spec = build(&input(), &host()).unwrap();
     assert!(spec.linux().as_ref().unwrap().seccomp().is_some());
-    assert_eq!(shown(spec), std::fs::read_to_string(path).unwrap());
+    assert_eq!(shown(spec), fs::read_to_string(path).unwrap());
 }
 
 #[test]

@@ -404,7 +404,7 @@ impl<'a> Service<'a> {
         let context: std::path::PathBuf = if is_url { context.into() } else { at.resolve(context) };
         let dockerfile =
             node.text_of("dockerfile")?.map(|file| if is_url { file.into() } else { context.join(file) });
-        let arguments = node.get("args").map(|args| process::pairs(args, &project.variables)).transpose()?;
+        let arguments = node.get("args").map(|args| pairs(args, &project.variables)).transpose()?;
         let arguments =
             arguments.into_iter().flatten().map(|(name, value, _)| (name.to_owned(), value)).collect();
         let target = node.text_of("target")?.map(str::to_owned);

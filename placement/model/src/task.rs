@@ -227,7 +227,7 @@ pub struct TaskSpec {
     pub gate: Option<Gate>,
     pub alloc: Option<Box<InAlloc>>,
     /// Set for a member of a gang, which runs once, and only together with the others of this attempt.
-    pub gang: Option<gang::Attempt>,
+    pub gang: Option<Attempt>,
     /// The length of the lease of a strict singleton.
     pub lease_ms: Option<u64>,
     /// What all tasks of the owner may use on the node, as of this offer. `None` unless the owner is a tenant.

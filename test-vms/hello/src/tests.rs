@@ -42,7 +42,7 @@ async fn get(at: SocketAddr, path: &str) -> (u16, String) {
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
-fn args(given: &[&str]) -> Result<Args, Box<dyn std::error::Error>> {
+fn args(given: &[&str]) -> Result<Args, Box<dyn Error>> {
     Args::parse(given.iter().map(ToString::to_string), None)
 }
 

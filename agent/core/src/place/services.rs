@@ -200,8 +200,7 @@ impl Active {
     /// For tests: panics if the list differs from one that is built from scratch.
     fn check_services(&self, now: Now) {
         let Sharing { list, growing, .. } = &self.services;
-        let awaited: BTreeSet<JobKey> =
-            self.intent.jobs.values().flat_map(|it| build::dependencies(it)).collect();
+        let awaited: BTreeSet<JobKey> = self.intent.jobs.values().flat_map(|it| dependencies(it)).collect();
         assert!(
             list.iter().all(|service| self.intent.jobs.contains_key(&service.job)),
             "a removed job is listed"

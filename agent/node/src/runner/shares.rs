@@ -173,7 +173,7 @@ impl Containers {
         }
     }
 
-    fn save_share(&self, run: RunId) -> std::io::Result<()> {
+    fn save_share(&self, run: RunId) -> io::Result<()> {
         let Some(share) = locked(&self.shares.runs).get(&run).cloned() else { return Ok(()) };
         let path = self.bundle(run).dir().join(FILE);
         private_files::replace(&path, &serde_json::to_vec(&share)?, Flush::No)
@@ -308,7 +308,7 @@ impl Containers {
     /// Starts to track the terminals of a run, unless its owner has kept too many of earlier runs.
     fn admit_terminals(&self, run: RunId, owner: &str) -> Result<(), Failure> {
         make_room();
-        let failed = |error: std::io::Error| transient(format!("cannot track the task's terminals: {error}"));
+        let failed = |error: io::Error| transient(format!("cannot track the task's terminals: {error}"));
         let requested = RunTerminals::request(&self.bundle(run)).map_err(failed)?;
         let mut terminals = locked(&self.shares.terminals);
         if terminals.ended.is_none() {

@@ -243,7 +243,7 @@ fn mounted_sources(bundles: &Path) -> BTreeSet<PathBuf> {
 
 /// The directories of a job's indexes, without mirrors, where any access can wait for another node.
 fn plain_indexes(job_dir: &Path) -> Vec<(String, PathBuf)> {
-    subdirectories(job_dir).into_iter().filter(|(_, dir)| !mirrored::is_marked(dir)).collect()
+    subdirectories(job_dir).into_iter().filter(|(_, dir)| !is_marked(dir)).collect()
 }
 
 /// Whether a name belongs to covey or to `e2fsck`, and not to an owner, a job or a volume.

@@ -208,7 +208,7 @@ fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failu
     let sealed = snapshot.secrets.as_ref().filter(|sealed| sealed.count > 0 || sealed.receivers.is_some());
     let Some(sealed) = sealed.filter(|_| !args.without_secrets) else { return Ok(Opened::default()) };
     let opener = match (&args.password_file, &args.key_file) {
-        (Some(path), _) => Opener::Passphrase(secrets::first_line(path)?),
+        (Some(path), _) => Opener::Passphrase(first_line(path)?),
         (_, Some(path)) => Opener::Key(secrets::small_file(path)?),
         (None, None) => {
             let option = if sealed.key.is_some() { "--password-file" } else { "--key-file" };

@@ -77,7 +77,7 @@ pub(crate) struct Converted {
 
 /// The source locations of the converted jobs.
 #[derive(Default)]
-pub(crate) struct Places(Vec<compose::Job>);
+pub(crate) struct Places(Vec<Job>);
 
 impl Places {
     /// Returns `FILE:LINE` of the key that `find_key` finds in one of the jobs.
@@ -313,8 +313,8 @@ async fn describe_images(
     };
     let named =
         stack.jobs.iter().filter(|job| !job.image.starts_with("file://") && !unbuilt.contains(&job.image));
-    let images: BTreeMap<&String, &compose::Job> = named.map(|job| (&job.image, job)).collect();
-    let ask = |(image, job): (&String, &compose::Job)| {
+    let images: BTreeMap<&String, &Job> = named.map(|job| (&job.image, job)).collect();
+    let ask = |(image, job): (&String, &Job)| {
         let image = image.clone();
         let place = job.place_of_image().clone();
         async move { (image.clone(), place, session.ask(calls::InspectImage { reference: image }).await) }

@@ -142,7 +142,7 @@ pub fn can_map_ids(dir: &Path) -> Result<(), Error> {
 /// not a mount point.
 pub fn restrict_mount(path: &Path) -> io::Result<()> {
     let dir = syscalls::open_path(syscalls::CWD, path)?;
-    let restricted = syscalls::restrict(dir.as_fd(), libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV);
+    let restricted = syscalls::restrict(dir.as_fd(), MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV);
     tolerate(libc::EINVAL, restricted).map(drop)
 }
 
@@ -348,7 +348,7 @@ impl DetachedMount {
 
     /// Open the mount's root. The mount can then neither be attached nor changed any more.
     pub(crate) fn into_file(self) -> io::Result<File> {
-        File::open(sys::os::fd_path(&self.0))
+        File::open(fd_path(&self.0))
     }
 
     /// Attaches the mount to a file or directory in the current mount namespace.

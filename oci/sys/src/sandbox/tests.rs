@@ -107,7 +107,7 @@ fn a_supervised_process_can_narrow_its_sandbox() {
 fn a_listed_capability_is_kept() {
     in_own_process(|_| {
         let mut expected = caps::read(None, caps::CapSet::Permitted).unwrap();
-        expected.retain(|held| *held == caps::Capability::CAP_CHOWN);
+        expected.retain(|held| *held == Capability::CAP_CHOWN);
         Sandbox { capabilities: &[Capability::CAP_CHOWN], calls: &[Calls::Supervise], paths: None }
             .enter()
             .unwrap();

@@ -554,7 +554,7 @@ fn a_volume_stays_with_its_stack_when_the_services_change() {
         let holders = stack.jobs.iter().filter_map(|job| job.document["task"]["volumes_of"].as_str());
         let uses = holders.map(|holder| format!("uses {holder}"));
         let takes = stack.predecessors.iter().map(|it| format!("{} follows {}", it.successor, it.job));
-        Ok::<Vec<String>, String>(takes.chain(uses).collect())
+        Ok::<Vec<String>, Rejected>(takes.chain(uses).collect())
     };
     let both = || vec![held_volume("shop-db", "data"), held_volume("shop-db", "logs")];
     let pg = "pg: { image: i, volumes: ['data:/d'] }";

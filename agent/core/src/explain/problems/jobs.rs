@@ -206,7 +206,7 @@ impl<'a> Job<'a> {
         let cause = format!(
             "the run {} has not ended and blocks the schedule, which has missed {at_least}{}",
             run.key.name,
-            super::counted(missed, "run")
+            counted(missed, "run")
         );
         let mut found = self.problem(ProblemKind::ScheduleBlocked, cause);
         found.problem.since_ms = Some(since_ms);
@@ -419,7 +419,7 @@ impl<'a> Job<'a> {
         let others = all.iter().filter(|other| *other != main && other.reason != Infeasible::Gone).count();
         found.problem.cause += &format!(": {main}");
         if others > 0 {
-            found.problem.cause += &format!(" (and {})", super::counted(others, "more obstacle"));
+            found.problem.cause += &format!(" (and {})", counted(others, "more obstacle"));
         }
         found.problem.since_ms = found.problem.since_ms.max(Some(self.census.wanted.record.changed_ms));
         match &main.reason {

@@ -82,7 +82,7 @@ impl PartSender {
         if let Part::In(bytes) = &part {
             self.window.acquire_many(bytes.len() as u32).await.map_err(io::Error::other)?.forget();
         }
-        self.queue.send(part).await.map_err(|_| io::ErrorKind::BrokenPipe.into())
+        self.queue.send(part).await.map_err(|_| ErrorKind::BrokenPipe.into())
     }
 
     fn blocking_send(&self, part: Part) -> io::Result<()> {
@@ -281,7 +281,7 @@ mod tests {
             polls += 1;
             accepted.as_mut().poll(cx)
         });
-        assert!(tokio::time::timeout(2 * ACCEPT_PAUSE, counted).await.is_err());
+        assert!(timeout(2 * ACCEPT_PAUSE, counted).await.is_err());
         assert!(polls < 10, "{polls}");
         Ok(())
     }
