@@ -11,12 +11,9 @@ use agent_member::settings::SOCKET;
 use agent_node::machine::orphans::throw_away;
 use api::{MoreOf, WhatIfCall, documents::Single};
 use cli::{
-    args::{
-        self,
-        nodes::{
-            agent::Agent,
-            install::{Init, Join},
-        },
+    args::nodes::{
+        agent::Agent,
+        install::{Init, Join},
     },
     commands::block_on,
     failure::Failure,

@@ -1,11 +1,10 @@
 //! The log has two names for a submission, `submit` and `submit_all`, and two for a drain, `drain` and `drain_within`.
-//! A voter of covey 2.0.0 applies each name differently, so this module reads and writes all four.
+//! A voter of covey 2.0.0 applies each name differently, so this module writes all four. `Command` reads them through aliases.
 
 use model::ids::NodeId;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Serialize, Serializer};
 
-use crate::{Command, Submission, Submissions};
+use crate::{Command, Submission};
 
 /// The commands that are not written under the name of their variant.
 #[derive(Serialize)]
@@ -40,28 +39,4 @@ pub(crate) fn serialize<S: Serializer>(command: &Command, to: S) -> Result<S::Ok
 /// `drain_within` has no field `on`.
 pub(crate) fn drain_is_on() -> bool {
     true
-}
-
-/// The fields of `submit_all`, or those of `submit`.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct StoredSubmissions {
-    jobs: Option<Vec<Submission>>,
-    #[serde(flatten)]
-    one: Option<Submission>,
-    again: bool,
-    force: bool,
-}
-
-impl TryFrom<StoredSubmissions> for Submissions {
-    type Error = &'static str;
-
-    fn try_from(stored: StoredSubmissions) -> Result<Submissions, Self::Error> {
-        let StoredSubmissions { jobs, one, again, force } = stored;
-        match (jobs, one) {
-            (Some(jobs), _) => Ok(Submissions { jobs, again, force, alone: false }),
-            (None, Some(job)) => Ok(Submissions { jobs: vec![job], again, force, alone: true }),
-            (None, None) => Err("a submission has neither `jobs` nor a valid job"),
-        }
-    }
 }

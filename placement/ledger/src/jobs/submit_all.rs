@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Answer, Expect, JobRecord, Ledger, Origin, UpdateCause, UpdateState, context::Context,
-    entry_format::StoredSubmissions, level::LEVEL_2_1, wording::excerpt,
+    Answer, Expect, JobRecord, Ledger, Origin, UpdateCause, UpdateState, context::Context, level::LEVEL_2_1,
+    wording::excerpt,
 };
 
 /// The jobs that one entry creates or changes. Either all of them are accepted, or none.
@@ -58,6 +58,30 @@ impl Submissions {
 
     pub(crate) fn documents(&self) -> Vec<(&JobKey, &Value)> {
         self.jobs.iter().map(|new| (&new.job, &new.document)).collect()
+    }
+}
+
+/// The fields of `submit_all`, or those of `submit` (see `entry_format`).
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct StoredSubmissions {
+    jobs: Option<Vec<Submission>>,
+    #[serde(flatten)]
+    one: Option<Submission>,
+    again: bool,
+    force: bool,
+}
+
+impl TryFrom<StoredSubmissions> for Submissions {
+    type Error = &'static str;
+
+    fn try_from(stored: StoredSubmissions) -> Result<Submissions, Self::Error> {
+        let StoredSubmissions { jobs, one, again, force } = stored;
+        match (jobs, one) {
+            (Some(jobs), _) => Ok(Submissions { jobs, again, force, alone: false }),
+            (None, Some(job)) => Ok(Submissions { jobs: vec![job], again, force, alone: true }),
+            (None, None) => Err("a submission has neither `jobs` nor a valid job"),
+        }
     }
 }
 
