@@ -1,6 +1,6 @@
 //! The lab's `hello`, which tests and benchmarks put into the image `hello:1` with `COVEY_HELLO`.
 //!
-//! It has the options and routes of the product's `hello` (`cli/src/hello.rs`). On request, it also consumes CPU,
+//! It has the options and routes of the product's `hello` (`agent/hello`). On request, it also consumes CPU,
 //! memory and disk, fails health checks or writes logs.
 //!
 //! `make bench` uses it to measure container startup, so it starts quickly and stays single-threaded until a
