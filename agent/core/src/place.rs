@@ -6,7 +6,7 @@
 //!
 //! - `session` applies the nodes' reports, and `link` and `timeouts` decide when a silent node is gone.
 //! - `instruct` executes a plan. `brake` limits replacements, and `rebalance` starts moves to returned nodes.
-//! - `strict` (leases of strict singletons), `workers`, `storage`, `resources`, `schedules`, `freeze` and
+//! - `strict` (leases of strict singletons), `workers`, `storage`, `resources`, `releases`, `schedules`, `freeze` and
 //!   `services` each keep one more thing up to date.
 //! - `status`, `jobs` and `preview` serve user queries. `leaderless` does so while no placer is active.
 //! - `lease` decides when this node is the placer, which needs an applied activation and a recent quorum
@@ -25,6 +25,7 @@ pub mod node_liveness;
 mod node_times;
 mod preview;
 mod rebalance;
+mod releases;
 pub(crate) mod resources;
 mod schedules;
 mod services;
@@ -198,6 +199,7 @@ struct Active {
     autoscaled: BTreeMap<JobKey, resources::scaling::Autoscaled>,
     services: services::Sharing,
     schedules: schedules::Schedules,
+    releases: releases::ReleaseReviews,
     losses: brake::Losses,
     returns: rebalance::Returns,
     singletons: strict::Singletons,
@@ -334,6 +336,8 @@ impl PlacerCore {
         active.propose_timed(now);
         // The review finds a job's copies in the planner's index, which planning has updated.
         active.review_sizes(now);
+        // A release is judged by its tasks, whose copies and obstacles the plan has found.
+        active.review_releases(now, needs_plan || effect == Effect::Shown);
         // The plan says which jobs are balanced.
         active.mark_rebalancing(now);
         // The service list reflects the plan's stops and pending tasks.

@@ -3,5 +3,4 @@
 pub(crate) mod alerts;
 pub(crate) mod backups;
 pub(crate) mod domains;
-pub(crate) mod secret_rollback;
 pub(crate) mod secrets;

@@ -89,21 +89,29 @@ impl Ledger {
         let is_due = entry.at_ms / SHRINK_INTERVAL_MS > self.clock_ms / SHRINK_INTERVAL_MS;
         self.clock_ms = self.clock_ms.max(entry.at_ms);
         let jobs = entry.command.growing_jobs();
-        let before = self.freeze.is_some().then(|| self.jobs.clone());
+        let before = self.jobs.clone();
+        let was_frozen = self.freeze.is_some();
         let mut answer = self.within_quota(&jobs, |ledger| ledger.execute(&at, &entry.command));
         if matches!(answer, Ok(Answer::Done { .. })) {
-            self.follow_versions_with_secrets(&at, &entry.command);
+            if self.has_releases() {
+                self.follow_jobs_with_stacks(&at, &entry.command, &before);
+            } else {
+                self.follow_versions_with_secrets(&at, &entry.command);
+            }
             for (job, _) in entry.command.documents() {
                 self.enroll_team(&at, &job.owner);
                 self.protect_volumes_of_job(job);
             }
         }
-        if let (Some(before), Ok(answer)) = (before, &mut answer) {
+        if let (true, Ok(answer)) = (was_frozen, &mut answer) {
             self.note_asked(&at, &entry.command, &before, answer);
         }
         // All jobs in an entry have the same owner.
         match jobs.first() {
-            _ if is_due => self.shrink_all(),
+            _ if is_due => {
+                self.shrink_all();
+                self.forget_removed_stacks();
+            }
             Some(job) if answer.is_ok() => self.shrink_ended(&job.owner),
             _ => {}
         }

@@ -73,11 +73,16 @@ impl Ledger {
         Err(Refusal::new(ErrorCode::Unsupported, message, Some(hint)))
     }
 
-    pub(crate) fn raise_level(&mut self, level: u32) -> Answer {
+    pub(crate) fn raise_level(&mut self, level: u32, now_ms: u64) -> Answer {
         if level <= self.level {
             return UNCHANGED;
         }
+        let had_releases = self.has_releases();
         self.level = level;
+        if !had_releases {
+            self.end_joint_rollbacks();
+            self.adopt_stacks(now_ms);
+        }
         // All nodes run 2.1 or later by now, and have written these changes to a file.
         if !self.recoveries.held.is_empty() {
             Arc::make_mut(&mut self.recoveries).held.clear();

@@ -2,7 +2,7 @@
 //! deterministic, so every voter computes the same state and the same response.
 //!
 //! This file defines the two types that bring all features together: the state ([`Ledger`]) and the changes
-//! ([`Command`]). Start reading at [`Ledger::apply`]. The rules are in `jobs`, `volumes`, `access` (users, rights and
+//! ([`Command`]). Start reading at [`Ledger::apply`]. The rules are in `jobs`, `stacks`, `volumes`, `access` (users, rights and
 //! quota), `addons` (secrets, domains, alerts and backups) and `cell` (members, settings, upgrades and recovery).
 //!
 //! This crate must not know how entries are replicated or where tasks are placed. It has no I/O and no clock.
@@ -17,11 +17,13 @@ mod cell;
 mod context;
 mod entry_format;
 mod jobs;
+mod joint_rollback;
 pub mod level;
 mod pairs;
 mod rejection;
 mod requests;
 mod role;
+pub mod stacks;
 mod volumes;
 mod wording;
 
@@ -48,6 +50,7 @@ use crate::{
     answer::{UNCHANGED, store},
     context::Context,
     level::{TEST_LABEL, TEST_LEVEL},
+    stacks::{ReleaseStep, Stack, StackKey},
 };
 
 pub use crate::{
@@ -72,7 +75,6 @@ pub use crate::{
             Certificate, DomainRecord, DomainSettings, DomainStep, JobRoute, MAX_CELL_ROUTES,
             MAX_CHAIN_BYTES, Order, OrderFailure,
         },
-        secret_rollback::{EarlierValue, JobVersion},
         secrets::{MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord, Secrets},
     },
     answer::{Access, Answer, AnsweredRequest},
@@ -110,6 +112,7 @@ pub use crate::{
         system::{NodeUse, SystemNodes},
         update::{StuckTask, Update, UpdateCause, UpdateState, UpdateStep, UpdateVerb},
     },
+    joint_rollback::{EarlierValue, JobVersion},
     rejection::Rejection,
     role::Role,
     volumes::{
@@ -241,6 +244,9 @@ pub struct Ledger {
     /// The newest job of each name, including ended ones until they are deleted.
     #[serde(with = "pairs")]
     pub jobs: SharedMap<JobKey, Arc<JobRecord>>,
+    /// The releases of each stack.
+    #[serde(default, with = "pairs", skip_serializing_if = "SharedMap::is_empty")]
+    pub stacks: SharedMap<StackKey, Arc<Stack>>,
     #[serde(skip)]
     pub index: JobIndex,
     /// A bounded list of each principal's recent requests and their responses, oldest first.
@@ -290,6 +296,7 @@ impl Default for Ledger {
             last_service_address: 0,
             network: CellNetwork::default(),
             jobs: SharedMap::new(),
+            stacks: SharedMap::default(),
             index: JobIndex::default(),
             requests: BTreeMap::new(),
             unknown_fields: UnknownFields::new(),
@@ -483,6 +490,12 @@ pub enum Command {
         seq: u32,
         step: UpdateStep,
     },
+    /// The placer advances the release of a stack that has this number.
+    StepRelease {
+        stack: StackKey,
+        release: u64,
+        step: ReleaseStep,
+    },
     /// The placer starts scheduled runs, or fails batch jobs.
     StepTimed {
         steps: Vec<TimedStep>,
@@ -605,10 +618,15 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Command::Label { labels, .. } if labels.contains_key(TEST_LABEL) => TEST_LEVEL,
-            Command::Clock(_) => level::LEVEL_2_1,
+            Command::Clock(_)
+            | Command::StepRelease { .. }
+            | Command::StepUpdate { step: UpdateStep::Ready, .. } => level::LEVEL_2_1,
             Command::Mirror(step) => step.change.level(),
             Command::Monitoring(Monitoring::RemoveRule { name, .. }) if name == "volume-diverged" => {
                 level::LEVEL_2_1
+            }
+            Command::Submit(new) if new.release.is_some() => {
+                level_of_jobs(new.jobs.iter()).max(level::LEVEL_2_1)
             }
             Command::Submit(new) => level_of_jobs(new.jobs.iter()),
             Command::Backup(BackupStep::Restore(part)) => {
@@ -662,6 +680,9 @@ impl Command {
     pub(crate) fn sealed(&self) -> Vec<&Sealed> {
         match self {
             Command::SetSecret { sealed, .. } => [sealed].into(),
+            Command::Submit(new) => {
+                new.release.iter().flat_map(|release| &release.secrets).map(|new| &new.sealed).collect()
+            }
             Command::Domain(_, DomainStep::Issued(certificate)) => [&certificate.key].into(),
             Command::Backup(BackupStep::Store(Some(store))) => [&store.sealed].into(),
             Command::Monitoring(Monitoring::Set { receivers, .. }) => {
@@ -715,7 +736,7 @@ impl Ledger {
             }
             Command::Freeze { for_ms } => self.begin_freeze(at, *for_ms),
             Command::Thaw { until_ms } => Ok(self.thaw(at, *until_ms)),
-            Command::RaiseLevel { level } => self.finish_upgrade(*level),
+            Command::RaiseLevel { level } => self.finish_upgrade(at, *level),
             Command::Upgrade(step) => self.step_upgrade(at, step),
             Command::Rotation(step) => self.step_rotation(at, step),
             Command::SetQuota { owner, band, quota } => self.set_quota(at, owner, *band, quota),
@@ -725,11 +746,12 @@ impl Ledger {
             Command::ApiToken { hash, token, ttl_ms } => self.create_api_token(at, hash, token, *ttl_ms),
             Command::RemoveToken { hash } => self.remove_token(hash),
             Command::Activate { node } => self.activate(at, *node),
-            Command::Submit(new) => self.submit_all(at, new),
+            Command::Submit(new) => self.submit_and_release(at, new),
             Command::ControlUpdate { job, verb } => self.control_update(at, job, *verb),
             Command::StepUpdate { uid, update, seq, step } => {
                 Ok(self.step_update(at, *uid, *update, *seq, step))
             }
+            Command::StepRelease { stack, release, step } => Ok(self.step_release(at, stack, *release, step)),
             Command::Resize { jobs } => Ok(self.resize(jobs)),
             Command::StepTimed { .. } if self.freeze.is_some() => Ok(UNCHANGED),
             Command::StepTimed { steps } => Ok(self.step_timed(at, steps)),

@@ -106,6 +106,11 @@ impl JobKey {
     pub fn base(&self) -> JobKey {
         JobKey { owner: self.owner.clone(), name: base_name(&self.name).into() }
     }
+
+    /// Returns the key with the same owner and another name.
+    pub fn sibling(&self, name: &str) -> JobKey {
+        JobKey { owner: self.owner.clone(), name: name.into() }
+    }
 }
 
 /// A job's name without the number of a scheduled run.

@@ -32,6 +32,8 @@ pub(super) enum Timer {
     Mirrors,
     /// A scheduled run, a job's deadline or the end of a freeze is due.
     Schedules,
+    /// The open releases are reviewed.
+    Releases,
     /// The sizes of jobs are reviewed.
     Sizes,
     /// Changes of the service list are sent.
@@ -41,7 +43,7 @@ pub(super) enum Timer {
 }
 
 impl Timer {
-    const ALL: [Timer; 15] = [
+    const ALL: [Timer; 16] = [
         Timer::SilentNode,
         Timer::Gathering,
         Timer::Brake,
@@ -54,6 +56,7 @@ impl Timer {
         Timer::Workers,
         Timer::Mirrors,
         Timer::Schedules,
+        Timer::Releases,
         Timer::Sizes,
         Timer::Services,
         Timer::Volumes,
@@ -82,6 +85,7 @@ impl Active {
             Timer::Workers => self.workers.due(),
             Timer::Mirrors => self.mirrors.due_ms,
             Timer::Schedules => self.schedules.wake_ms,
+            Timer::Releases => self.releases.due_ms,
             Timer::Sizes => self.sizes.due(),
             Timer::Services => self.services_due(),
             Timer::Volumes => self.volumes.due(),

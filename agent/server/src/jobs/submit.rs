@@ -157,7 +157,7 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
     let before = cx.ledger();
     notes.extend(jobs.iter().find_map(|new| defaults::namesake_note(&before, &new.job)));
     let alone = rerun && jobs.iter().all(|job| job.origin.is_none());
-    let command = Command::Submit(Submissions { jobs: jobs.clone(), again, force, alone });
+    let command = Command::Submit(Submissions { jobs: jobs.clone(), again, force, release: None, alone });
     let (stored, any_changed) = cx.propose_jobs(command, &documents).await?;
     let now = cx.ledger();
     let submitted = |job: &JobKey, document: &JobDocument| {

@@ -71,13 +71,15 @@ impl Ledger {
 
     /// Returns an owner's current usage of the ledger.
     pub fn share_of(&self, owner: &str) -> Share {
-        self.index().owner(owner).share(self.roster.len())
+        let share = self.index().owner(owner).share(self.roster.len());
+        let releases: u64 = self.stacks_of(owner).map(|(_, stack)| stack.bytes()).sum();
+        Share { ledger_bytes: share.ledger_bytes + releases, ..share }
     }
 
     /// Refuses a share that has grown beyond its bounds.
     pub(crate) fn check_bounds(&mut self, owner: &str, was: Share) -> Result<(), Refusal> {
         let index = self.update_index().owner(owner);
-        let now = index.share(self.roster.len());
+        let now = self.share_of(owner);
         let most = self.bounds_of(owner);
         let reason = if now.jobs > was.jobs.max(most.jobs) {
             let message = format!("`{owner}` has {} jobs, which is the maximum", most.jobs.max(was.jobs));

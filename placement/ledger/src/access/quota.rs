@@ -198,6 +198,8 @@ impl Ledger {
             .collect();
         let records: Vec<_> = jobs.iter().map(|job| (*job, self.jobs.get(*job).cloned())).collect();
         let jobs_before = self.jobs.clone();
+        let stacks_before = self.stacks.clone();
+        let secrets_before = self.secrets.clone();
         let answer = change(self)?;
         for (job, before, _) in self.jobs.clone().changes_since(&jobs_before) {
             before.iter().for_each(|before| self.keep_earlier_limits(job, before));
@@ -210,6 +212,8 @@ impl Ledger {
                 .and_then(|()| self.check_quota(owner, &asked, &asks, None));
             if let Err(refusal) = checked {
                 self.jobs = jobs_before;
+                self.stacks = stacks_before;
+                self.secrets = secrets_before;
                 return Err(refusal);
             }
         }

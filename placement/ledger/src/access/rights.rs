@@ -78,6 +78,11 @@ impl Ledger {
             self.authorize_domains(&command.documents())?;
             self.authorize_ports(principal, &command.documents())?;
         }
+        if let Command::Submit(new) = command {
+            for implied in new.implied_commands() {
+                self.authorize_parsed(principal, &implied, parsed)?;
+            }
+        }
         self.authorize_new_tasks(principal, command)?;
         self.authorize_identities(principal, command)?;
         self.authorize_entered_jobs(principal, command)

@@ -105,7 +105,7 @@ impl Secrets {
             .insert(key.name.clone(), Arc::new(record));
     }
 
-    fn remove(&mut self, key: &SecretKey) {
+    pub(crate) fn remove(&mut self, key: &SecretKey) {
         let all = Arc::make_mut(&mut self.0);
         all.get_mut(&key.owner).and_then(|own| own.remove(&key.name));
         all.retain(|_, own| !own.is_empty());

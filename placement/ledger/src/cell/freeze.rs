@@ -47,6 +47,7 @@ impl JobRecord {
             | UpdateStep::TasksFinished { .. }
             | UpdateStep::EndAttempt { .. }
             | UpdateStep::LostNodes { .. }
+            | UpdateStep::Ready
             | UpdateStep::Nodes(_) => false,
             UpdateStep::Release { indexes, .. } => !indexes.is_empty(),
             UpdateStep::Begin

@@ -162,10 +162,10 @@ impl Ledger {
     }
 
     /// Raises the ledger level. This is refused while an upgrade is running, because it might be a downgrade.
-    pub(crate) fn finish_upgrade(&mut self, level: u32) -> Result<Answer, Refusal> {
+    pub(crate) fn finish_upgrade(&mut self, at: &Context<'_>, level: u32) -> Result<Answer, Refusal> {
         match self.running_upgrade() {
             Some(upgrade) => Err(upgrade.still_running_refusal()),
-            None => Ok(self.raise_level(level)),
+            None => Ok(self.raise_level(level, at.ms)),
         }
     }
 

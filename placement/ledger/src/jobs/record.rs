@@ -39,6 +39,8 @@ pub struct JobRecord {
     pub current_count: Option<CurrentCount>,
     /// The update that is open, or the last one.
     pub update: Option<Update>,
+    /// In a stack, the last version with a new image that has had a ready task (PROTOCOL no-downgrade).
+    pub ready_version: Option<Version>,
     /// Whether the job is new and is waiting for the jobs in its `after`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub queued: bool,

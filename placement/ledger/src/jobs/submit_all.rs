@@ -1,5 +1,4 @@
-//! Submits jobs atomically. They start in the order that `after` defines, and jobs that `after`
-//! connects roll back together (PROTOCOL joint-rollback).
+//! Submits jobs atomically. They start in the order that `after` defines.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Answer, Expect, JobRecord, Ledger, Origin, UpdateCause, UpdateState, context::Context, level::LEVEL_2_1,
-    wording::excerpt,
+    Answer, Expect, JobRecord, Ledger, Origin, UpdateState, context::Context, level::LEVEL_2_1,
+    stacks::NewRelease, wording::excerpt,
 };
 
 /// The jobs that one entry creates or changes. Either all of them are accepted, or none.
@@ -34,6 +33,9 @@ pub struct Submissions {
     /// Accept a version even if it drops a contract that another job needs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// Set if the jobs are a whole stack. A submission without it also makes a release, which keeps the stack's source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<Box<NewRelease>>,
     /// The only job is submitted on its own, not as a part of a configuration. It runs again even if it has
     /// succeeded, and neither an origin nor new values of secrets are recorded with it.
     #[serde(skip)]
@@ -53,7 +55,7 @@ impl Submissions {
     }
 
     pub(crate) fn job_on_its_own(&self) -> Option<&Submission> {
-        self.jobs.first().filter(|_| self.alone && self.jobs.len() == 1)
+        self.jobs.first().filter(|_| self.alone && self.jobs.len() == 1 && self.release.is_none())
     }
 
     pub(crate) fn documents(&self) -> Vec<(&JobKey, &Value)> {
@@ -70,16 +72,19 @@ struct StoredSubmissions {
     one: Option<Submission>,
     again: bool,
     force: bool,
+    release: Option<Box<NewRelease>>,
 }
 
 impl TryFrom<StoredSubmissions> for Submissions {
     type Error = &'static str;
 
     fn try_from(stored: StoredSubmissions) -> Result<Submissions, Self::Error> {
-        let StoredSubmissions { jobs, one, again, force } = stored;
+        let StoredSubmissions { jobs, one, again, force, release } = stored;
         match (jobs, one) {
-            (Some(jobs), _) => Ok(Submissions { jobs, again, force, alone: false }),
-            (None, Some(job)) => Ok(Submissions { jobs: vec![job], again, force, alone: true }),
+            (Some(jobs), _) => Ok(Submissions { jobs, again, force, release, alone: false }),
+            (None, Some(job)) => {
+                Ok(Submissions { jobs: vec![job], again, force, release: None, alone: true })
+            }
             (None, None) => Err("a submission has neither `jobs` nor a valid job"),
         }
     }
@@ -139,7 +144,7 @@ impl Ledger {
             return Err(Refusal::invalid("two of the documents are for the same job"));
         }
         let mut changed = false;
-        for (part, Submission { job, document, images, expect, origin }) in (0..).zip(&new.jobs) {
+        for (part, Submission { job, document, images, expect, origin }) in (at.part..).zip(&new.jobs) {
             let at = &Context { part, ..*at };
             let document = &at.document(document);
             // A migration that has succeeded must not run again just because the jobs submitted with it
@@ -150,7 +155,9 @@ impl Ledger {
             if !new.alone && self.jobs.get(job).is_some_and(is_done) {
                 continue;
             }
-            match self.submit(at, job, document, images, expect, new.again) {
+            // A version that went back with its stack may be fine, so the release as a whole is checked instead.
+            let again = new.again || self.has_releases() && document.stored().has_stack();
+            match self.submit(at, job, document, images, expect, again) {
                 Ok(answer) => changed |= matches!(answer, Answer::Done { changed: true, .. }),
                 Err(refusal) if new.alone => return Err(refusal),
                 Err(refusal) => {
@@ -166,30 +173,14 @@ impl Ledger {
             }
         }
         if changed || !new.alone {
-            self.join_updates(at, &names);
+            if !self.has_releases() {
+                self.join_updates(at, &names);
+            }
             self.check_order(new.jobs.iter().map(|submission| &submission.job))?;
             self.choose_ports(names);
         }
         let record = new.job_on_its_own().and_then(|submission| self.jobs.get(&submission.job));
         Ok(record.map_or(Answer::done(changed), |record| record.answer(changed)))
-    }
-
-    /// Groups the updates of jobs that `after` connects, so that they roll back together.
-    fn join_updates(&mut self, at: &Context<'_>, names: &BTreeSet<&JobKey>) {
-        let mut joined: BTreeSet<JobKey> = BTreeSet::new();
-        for job in names {
-            let others = self.jobs.get(*job).map(|record| after(job, record)).unwrap_or_default();
-            for other in others.into_iter().filter(|other| names.contains(other)) {
-                joined.extend([(*job).clone(), other]);
-            }
-        }
-        for job in joined {
-            if let Some(update) = self.job_mut(&job).and_then(|record| record.update.as_mut())
-                && update.id == at.index
-            {
-                update.group = at.index;
-            }
-        }
     }
 
     /// The job for which a sidecar waits, if it exists.
@@ -246,39 +237,6 @@ impl Ledger {
             }
         }
         Ok(())
-    }
-
-    /// Returns the group of the job's update, or 0 if there is no group or all its updates have ended.
-    pub(crate) fn open_group(&self, job: &JobKey) -> u64 {
-        let group =
-            self.jobs.get(job).and_then(|record| record.update.as_ref()).map_or(0, |update| update.group);
-        let mut open = self.jobs.values().filter_map(|record| record.open_update());
-        if group != 0 && open.any(|update| update.group == group) { group } else { 0 }
-    }
-
-    /// After `job` has rolled back, rolls back the other updates in its group. Does nothing if `group` is 0,
-    /// as it is once all of them have completed.
-    pub(crate) fn roll_back_group(&mut self, group: u64, now_ms: u64, job: &str) {
-        if group == 0 {
-            return;
-        }
-        let reason = UpdateCause::OtherJob { job: job.into() };
-        let mut complete = Vec::new();
-        for (key, record) in &self.jobs.clone() {
-            if record.update.as_ref().is_some_and(|update| update.group == group) && !record.is_ended() {
-                let mut next = JobRecord::clone(record);
-                next.roll_back_update(now_ms, &reason);
-                match record.open_update() {
-                    Some(_) => drop(self.jobs.insert(key.clone(), Arc::new(next))),
-                    None => complete.push((key.clone(), next)),
-                }
-            }
-        }
-        // A completed update no longer holds quota for its old version. If other jobs have taken that quota,
-        // these jobs keep their new versions.
-        if self.check_rollback(&complete.iter().map(|(key, next)| (key, next)).collect::<Vec<_>>()).is_ok() {
-            self.jobs.extend(complete.into_iter().map(|(key, next)| (key, Arc::new(next))));
-        }
     }
 }
 

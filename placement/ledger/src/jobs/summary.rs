@@ -47,6 +47,13 @@ fn hash(document: &CurrentDocument, images: &BTreeMap<String, String>) -> String
 }
 
 impl JobRecord {
+    /// Identifies the job's document and images, even after the job has shrunk.
+    pub(crate) fn definition_hash(&self) -> String {
+        self.summary
+            .as_ref()
+            .map_or_else(|| hash(&self.document, &self.images), |summary| summary.hash.clone())
+    }
+
     /// Whether this is a stopped job whose definition does not expire. That holds for all but one-off batch work.
     pub fn stays_startable(&self) -> bool {
         let is_lasting = !self.is_batch() || self.schedule.is_some() || self.stored().has_stack();

@@ -27,6 +27,7 @@ use crate::{
     Answer, CurrentDocument, JobRecord, Ledger, NodeUse, UnknownFields, VersionRecord,
     answer::{CHANGED, UNCHANGED},
     context::Context,
+    stacks::Failure,
 };
 
 pub use self::cause::{StuckTask, UpdateCause};
@@ -59,8 +60,11 @@ pub struct Update {
     /// Number of the next step.
     #[serde(default)]
     pub seq: u32,
-    /// Identifies the updates that were submitted together and are connected by `after`, by the index of
-    /// their entry. 0 if the update stands alone.
+    /// Whether the job belongs to a stack, and gets a new image that may convert the data in its volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_convert_data: bool,
+    /// For the joint rollback of covey 2.0.0: identifies the updates that were submitted together and are connected by `after`,
+    /// by the index of their entry. 0 if the update stands alone.
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub group: u64,
     /// For each failed task index that a user retried by resuming the update, the ledger index of that
@@ -154,6 +158,8 @@ pub enum UpdateStep {
     },
     /// Changes the nodes of a system job. It belongs to no update, and is numbered by `SystemNodes::seq`.
     Nodes(BTreeMap<NodeId, NodeUse>),
+    /// A task of an update that may convert data has become ready.
+    Ready,
     /// The stage is complete.
     NextStage,
     Finish,
@@ -180,6 +186,11 @@ impl Ledger {
         step: &UpdateStep,
     ) -> Answer {
         let Some(key) = self.update_index().by_uid.get(&uid).cloned() else { return UNCHANGED };
+        let is_in_stack = self.has_releases() && self.stack_of(&key).is_some();
+        let kept =
+            self.jobs.get(&key).and_then(|record| record.rollback_target()).and_then(|target| {
+                self.version_to_keep(&key, target.version, &target.document, &target.images)
+            });
         let Some(record) = self.jobs.get_mut(&key) else { return UNCHANGED };
         if record.is_ended() || self.freeze.is_some() && record.step_waits_for_thaw(step) {
             return UNCHANGED;
@@ -190,6 +201,9 @@ impl Ledger {
             return CHANGED;
         }
         if let Some(changed) = record.step_without_update(at, id, step) {
+            if changed && is_in_stack && matches!(step, UpdateStep::Passed { .. }) {
+                record.ready_version = Some(record.version);
+            }
             return Answer::done(changed);
         }
         let count = record.count();
@@ -217,6 +231,7 @@ impl Ledger {
                     }
                 }
             }
+            UpdateStep::Ready => record.ready_version = Some(update.to),
             UpdateStep::NextStage => {
                 update.stage = update.stage.saturating_add(1);
                 update.progressed(at.ms);
@@ -233,13 +248,18 @@ impl Ledger {
             UpdateStep::GoBack { reason, index } => {
                 update.failed = *index;
                 let group = update.group;
-                record.roll_back_update(at.ms, reason);
+                let target = kept.unwrap_or(update.from);
+                record.return_to(target, at, reason);
                 self.roll_back_group(group, at.ms, &key.name);
+                let failure = Failure { job: key.name.clone(), index: *index, cause: reason.clone() };
+                self.fail_release(at, &key, failure, true);
             }
             UpdateStep::Halt { reason, index } => {
                 update.failed = *index;
                 update.state = UpdateState::Halted;
                 update.set_reason(Some(reason));
+                let failure = Failure { job: key.name.clone(), index: *index, cause: reason.clone() };
+                self.fail_release(at, &key, failure, false);
             }
         }
         CHANGED
@@ -335,6 +355,28 @@ impl JobRecord {
         self.set_version(from, to, reason);
     }
 
+    /// Takes all tasks back to a version at once. If that is the version to which the open update leads, the update only halts.
+    pub(crate) fn return_to(&mut self, version: Version, at: &Context<'_>, reason: &UpdateCause) {
+        let present = self.version;
+        match self.update.as_mut().filter(|update| update.state.is_open()) {
+            Some(update) if version == present => {
+                if update.state != UpdateState::Halted {
+                    update.state = UpdateState::Halted;
+                    update.set_reason(Some(reason));
+                }
+            }
+            Some(update) => {
+                update.from = version;
+                self.roll_back_update(at.ms, reason);
+            }
+            None if version == present => {}
+            None => {
+                self.update = Some(Update::new(at, version, present, BTreeSet::new()));
+                self.roll_back_update(at.ms, reason);
+            }
+        }
+    }
+
     /// Makes `version` current, and marks `left` as rolled back.
     fn set_version(&mut self, version: Version, left: Version, reason: &UpdateCause) {
         if let Some(record) = self.versions.iter_mut().find(|record| record.version == left) {
@@ -344,6 +386,7 @@ impl JobRecord {
         let document = with_job_settings(&record.document.value(), &self.document);
         let images = record.images.clone();
         self.version = version;
+        self.ready_version.take_if(|ready| *ready > version);
         self.document = document.into();
         self.images = images;
     }
@@ -425,7 +468,7 @@ impl JobRecord {
     pub(crate) fn needed_versions(&self) -> Vec<Version> {
         let update = self.update.iter().flat_map(|update| [update.from, update.to]);
         let passed = self.versions.iter().rev().find(|record| record.passed).map(|record| record.version);
-        update.chain(passed).chain([self.version]).collect()
+        update.chain(passed).chain(self.ready_version).chain([self.version]).collect()
     }
 }
 

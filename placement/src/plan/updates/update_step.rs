@@ -198,7 +198,20 @@ pub(crate) fn waits_for(cell: Cell<'_>, waiting: &DesiredJob) -> Option<Infeasib
             Ok(_) => first = Some(Infeasible::After { job: name.clone() }),
         }
     }
-    first
+    first.or_else(|| updating_dependency(cell, waiting, job))
+}
+
+/// In a stack, a new version also waits for the updates of the jobs in its `depends_on` (PROTOCOL release-order).
+fn updating_dependency(cell: Cell<'_>, waiting: &DesiredJob, job: &Job) -> Option<Infeasible> {
+    job.task.container.stack.as_ref()?;
+    let is_updating = |name: &&String| {
+        let other = cell.intent.jobs.get(&waiting.key.sibling(name)).filter(|other| !other.record.stopped);
+        // A job without tasks cannot complete its update, and a halted update waits for a person.
+        let update =
+            other.filter(|other| other.record.count() > 0).and_then(|other| other.record.open_update());
+        update.is_some_and(|update| update.state != UpdateState::Halted)
+    };
+    job.task.container.depends_on.keys().find(is_updating).map(|name| Infeasible::After { job: name.clone() })
 }
 
 /// Whether a job named in an `after` is ready. A service must be fully running in its current version, and a
@@ -254,6 +267,11 @@ fn next_step(input: &StepInput<'_>) -> Next {
     // A job that was scaled to 0 cannot test the new version, so its update waits until it has tasks again.
     if update.state != UpdateState::Moving || seen.is_empty() {
         return Next::Nothing;
+    }
+    // This comes before the failures, because a rollback must know whether the data may have been converted.
+    let is_recorded = wanted.record.ready_version == Some(update.to);
+    if update.may_convert_data && !is_recorded && seen.iter().any(|task| task.is_released && task.is_ready) {
+        return Next::Step(UpdateStep::Ready);
     }
     let view = cell.view;
     let give_up = |index: Option<u32>, reason: UpdateCause| {

@@ -46,7 +46,7 @@ impl PlacerCore {
 }
 
 impl Active {
-    fn status_of(&self, wanted: &DesiredJob) -> RolloutStatus {
+    pub(in crate::place) fn status_of(&self, wanted: &DesiredJob) -> RolloutStatus {
         let job = match &wanted.job {
             Ok(job) => job,
             Err(why) => return RolloutStatus::Failed(why.to_string()),
@@ -174,7 +174,7 @@ impl Active {
     }
 
     /// Number of unfinished copies of jobs with this name, on nodes that are not gone.
-    fn copies_of(&self, wanted: &DesiredJob) -> usize {
+    pub(in crate::place) fn copies_of(&self, wanted: &DesiredJob) -> usize {
         let nodes = self.nodes_of(&wanted.key).into_iter().map(|(_, node)| node);
         let nodes = nodes.filter(|n| n.status != placement::view::NodeStatus::Gone);
         let copies = nodes.flat_map(|n| n.tasks.values()).filter(|t| !is_suspended(wanted, t.key));

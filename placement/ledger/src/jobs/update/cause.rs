@@ -44,6 +44,8 @@ pub enum UpdateCause {
     RolledBackTo { by: String, number: u64 },
     /// The new version exceeded a limit on the proxy's metrics. `why` quotes the measurement.
     ProxyGateFailed { why: String },
+    /// A job that a release has changed without an update cannot become ready. `why` quotes the status of its rollout.
+    NotReady { name: String, why: String },
 }
 
 /// The task for which an update was waiting when its deadline passed.
@@ -67,10 +69,11 @@ impl UpdateCause {
     }
 
     /// Returns a copy for the ledger's state, in which long quotes are truncated.
-    pub(super) fn bounded(&self) -> UpdateCause {
+    pub(crate) fn bounded(&self) -> UpdateCause {
         let mut cause = self.clone();
         if let Self::TaskFailed { why: quote, .. }
         | Self::NoProgress { task: Some(StuckTask { reason: Some(quote), .. }), .. }
+        | Self::NotReady { why: quote, .. }
         | Self::ProxyGateFailed { why: quote } = &mut cause
         {
             *quote = truncate(std::mem::take(quote), MAX_REASON_BYTES);
@@ -94,6 +97,7 @@ impl fmt::Display for UpdateCause {
                 write!(f, "{name}/{} failed {times} times: {why}", index)
             }
             Self::ProxyGateFailed { why } => write!(f, "the gate failed: {why}"),
+            Self::NotReady { name, why } => write!(f, "{name}: {why}"),
             Self::NodesLost { nodes } => {
                 let names = nodes.join(", ");
                 write!(f, "nodes were lost soon after the new version had started on them: {names}")

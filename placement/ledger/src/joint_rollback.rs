@@ -1,15 +1,17 @@
-//! A rollback restores the secrets that `covey run` has changed together with the job
-//! (PROTOCOL joint-rollback).
+//! The joint rollback of covey 2.0.0, which releases have replaced. It applies only until the upgrade is finished, because
+//! voters of both versions must compute the same state until then, and because a voter replays old entries when it starts.
 //!
-//! `covey run` sets the secrets of a Compose file first, and submits its jobs afterwards. The first entry keeps the replaced value, and the
-//! second one records which versions of jobs have come with the new value.
+//! The updates of jobs that `after` connects roll back together. A rollback also restores the secrets that `covey run` has set
+//! for them: the entry that sets a secret keeps the replaced value, and the submission records which versions came with the new one.
+
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::ids::{JobKey, Uid, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Command, Expect, Ledger, Sealed, SecretKey, SecretRecord, Submission, Submissions, UpdateStep,
-    context::Context,
+    Command, Expect, JobRecord, Ledger, Sealed, SecretKey, SecretRecord, Submission, Submissions,
+    UpdateCause, UpdateStep, context::Context, jobs::submit_all::after,
 };
 
 /// Maximum number of earlier values per secret.
@@ -39,9 +41,74 @@ pub struct JobVersion {
 }
 
 impl Ledger {
+    /// Forgets the groups and the earlier values of secrets.
+    pub(crate) fn end_joint_rollbacks(&mut self) {
+        for (key, record) in &self.jobs.clone() {
+            if record.update.as_ref().is_some_and(|update| update.group != 0)
+                && let Some(update) = self.job_mut(key).and_then(|record| record.update.as_mut())
+            {
+                update.group = 0;
+            }
+        }
+        for (key, secret) in self.secrets.clone().iter().filter(|(_, secret)| !secret.earlier.is_empty()) {
+            self.secrets.insert(&key, SecretRecord { earlier: Vec::new(), ..SecretRecord::clone(secret) });
+        }
+    }
+
+    /// Groups the updates of jobs that `after` connects, so that they roll back together.
+    pub(crate) fn join_updates(&mut self, at: &Context<'_>, names: &BTreeSet<&JobKey>) {
+        let mut joined: BTreeSet<JobKey> = BTreeSet::new();
+        for job in names {
+            let others = self.jobs.get(*job).map(|record| after(job, record)).unwrap_or_default();
+            for other in others.into_iter().filter(|other| names.contains(other)) {
+                joined.extend([(*job).clone(), other]);
+            }
+        }
+        for job in joined {
+            if let Some(update) = self.job_mut(&job).and_then(|record| record.update.as_mut())
+                && update.id == at.index
+            {
+                update.group = at.index;
+            }
+        }
+    }
+
+    /// Returns the group of the job's update, or 0 if there is no group or all its updates have ended.
+    pub(crate) fn open_group(&self, job: &JobKey) -> u64 {
+        let group =
+            self.jobs.get(job).and_then(|record| record.update.as_ref()).map_or(0, |update| update.group);
+        let mut open = self.jobs.values().filter_map(|record| record.open_update());
+        if group != 0 && open.any(|update| update.group == group) { group } else { 0 }
+    }
+
+    /// After `job` has rolled back, rolls back the other updates in its group. Does nothing if `group` is 0,
+    /// as it is once all of them have completed.
+    pub(crate) fn roll_back_group(&mut self, group: u64, now_ms: u64, job: &str) {
+        if group == 0 {
+            return;
+        }
+        let reason = UpdateCause::OtherJob { job: job.into() };
+        let mut complete = Vec::new();
+        for (key, record) in &self.jobs.clone() {
+            if record.update.as_ref().is_some_and(|update| update.group == group) && !record.is_ended() {
+                let mut next = JobRecord::clone(record);
+                next.roll_back_update(now_ms, &reason);
+                match record.open_update() {
+                    Some(_) => drop(self.jobs.insert(key.clone(), Arc::new(next))),
+                    None => complete.push((key.clone(), next)),
+                }
+            }
+        }
+        // A completed update no longer holds quota for its old version. If other jobs have taken that quota,
+        // these jobs keep their new versions.
+        if self.check_rollback(&complete.iter().map(|(key, next)| (key, next)).collect::<Vec<_>>()).is_ok() {
+            self.jobs.extend(complete.into_iter().map(|(key, next)| (key, Arc::new(next))));
+        }
+    }
+
     /// Returns the earlier values that a secret will have once `covey run` replaces its current value.
     pub(crate) fn earlier_values_after_run(&self, key: &SecretKey) -> Vec<EarlierValue> {
-        let Some(old) = self.secrets.get(key) else { return Vec::new() };
+        let Some(old) = self.secrets.get(key).filter(|_| !self.has_releases()) else { return Vec::new() };
         let mut earlier = old.earlier.clone();
         // If an interrupted `covey run` set the current value, no job version depends on it.
         if !old.awaits_submission() {

@@ -1,0 +1,392 @@
+//! Stacks and their releases (docs/protocol.md, Releases).
+//!
+//! A stack is the set of an owner's jobs that have the same `stack` key. The jobs remain the unit of everything else, and a
+//! [`Stack`] only records which definitions they had together. `begin` turns each change of those jobs into a [`Release`],
+//! and `progress` takes a release to its end, or back to the last release that was done.
+
+mod begin;
+mod edits;
+mod progress;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use model::{
+    ids::{JobKey, Principal, Version},
+    image::Pinned,
+    job::Job,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    begin::{NewRelease, NewSecret},
+    edits::Edit,
+    progress::{ReleaseStep, dependencies},
+};
+use crate::{
+    JobRecord, Ledger, SecretKey, StoredDocument, UnknownFields, UpdateCause, jobs::share::RECORD_BYTES,
+};
+
+/// Stacks are named like jobs: by an owner and a name.
+pub type StackKey = JobKey;
+
+/// How many releases a stack keeps.
+pub const MAX_RELEASES: usize = 20;
+/// The bytes that are charged for each job of a release.
+const RELEASED_JOB_BYTES: u64 = 128;
+/// Follows the stack's name in the name of the secret that holds its variables.
+pub const VARIABLES_SUFFIX: &str = ".covey-variables";
+
+/// The history of a stack.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stack {
+    /// Oldest first. Empty if the stack was removed, and its variables are kept for its volumes.
+    pub releases: Vec<Release>,
+    /// The definitions that the releases refer to, by their hashes.
+    definitions: BTreeMap<String, Definition>,
+    /// The sources that the releases refer to, by their hashes.
+    sources: BTreeMap<String, Source>,
+    /// Fields written by a later version of covey. Preserved.
+    #[serde(flatten)]
+    unknown_fields: UnknownFields,
+}
+
+/// All that is needed to submit a job again.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Definition {
+    pub document: StoredDocument,
+    /// The digest of each image, by its name.
+    pub images: BTreeMap<String, String>,
+}
+
+/// The Compose files from which the jobs of a release were converted.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Source {
+    /// The files and the options of the conversion, as JSON. The ledger does not read it.
+    #[schemars(with = "String")]
+    pub json: Arc<str>,
+    /// The names of the images that the stack builds.
+    #[serde(default)]
+    pub builds: BTreeSet<String>,
+}
+
+/// One change of a stack.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Release {
+    /// Counts from 1.
+    pub number: u64,
+    pub state: ReleaseState,
+    pub kind: ReleaseKind,
+    pub by: Option<Principal>,
+    /// When the release began, in milliseconds since 1970. The other times use the same clock.
+    pub at_ms: u64,
+    pub ended_ms: Option<u64>,
+    pub message: Option<String>,
+    /// The commit of the repository that the source was in.
+    pub commit: Option<String>,
+    /// The hash of the source, if the stack has one (see [`Stack::source`]).
+    pub source: Option<String>,
+    /// Identifies the values that were used, within the stack's [`variables_secret`].
+    pub variables: Option<u64>,
+    /// How the jobs differ from what the source describes, oldest first.
+    pub edits: Vec<Edit>,
+    /// All jobs of the stack, by name.
+    pub jobs: BTreeMap<String, ReleasedJob>,
+    /// The jobs whose tasks must become ready. Only these can fail the release.
+    pub changed: BTreeSet<String>,
+    /// The jobs that are stopped once the rest is done.
+    pub removed: BTreeSet<String>,
+    /// The secrets that got new values. No rollback restores them.
+    pub secrets: BTreeSet<String>,
+    pub failure: Option<Failure>,
+    /// Set once the release has begun to return. Its state is `Running` until that is complete.
+    pub rollback: Option<Rollback>,
+    /// Fields written by a later version of covey. Preserved.
+    #[serde(flatten)]
+    pub unknown_fields: UnknownFields,
+}
+
+/// How far a release has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema, strum::Display)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum ReleaseState {
+    #[default]
+    Running,
+    /// All tasks that it changed were ready.
+    Done,
+    /// It failed, and the stack has returned to the last release that was done.
+    RolledBack,
+    /// It failed, and the stack stays on it. It is still done if its tasks become ready later.
+    Failed,
+    /// A newer release began before it had ended.
+    Superseded,
+}
+
+/// What has made a release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ReleaseKind {
+    /// The stack's files were submitted.
+    #[default]
+    Deploy,
+    /// Single jobs were changed, scaled, rolled back or removed.
+    Edit,
+    /// The stored source was released with other variables.
+    Variables,
+    /// A user went back to the release with this number.
+    Rollback { to: u64 },
+    /// The jobs existed before the cell recorded their releases.
+    Adopted,
+}
+
+/// One job of a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleasedJob {
+    pub version: Version,
+    /// The hash of its definition (see [`Stack::definition`]).
+    pub definition: String,
+}
+
+/// Why a release has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Failure {
+    /// The name of the job that has failed it.
+    pub job: String,
+    /// The task whose log shows the failure, if a single task is to blame.
+    pub index: Option<u32>,
+    pub cause: UpdateCause,
+}
+
+/// The return of a failed release.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rollback {
+    /// The number of the release to which the stack returns.
+    pub to: u64,
+    /// The jobs whose turn has not come yet.
+    pub waiting: BTreeSet<String>,
+    /// What was done with each of the other jobs.
+    pub outcomes: BTreeMap<String, Outcome>,
+    /// When jobs last had their turn.
+    pub progress_ms: u64,
+}
+
+/// What a rollback has done with one job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// It has its earlier definition again.
+    Returned,
+    /// The release had added it, or it is a step that had not begun. It keeps its volumes.
+    Stopped,
+    /// It stays on its new image, which may have converted the data in its volumes (PROTOCOL no-downgrade).
+    KeptImage,
+    /// It is a step that has run, and is neither undone nor repeated.
+    StepRan,
+    /// The cell no longer accepts its earlier definition, for example because another job has taken its port.
+    Rejected,
+}
+
+/// Returns the secret that holds the variables of a stack. As a secret, they are encrypted, resealed by a rotation, and
+/// included in snapshots.
+pub fn variables_secret(stack: &StackKey) -> SecretKey {
+    SecretKey { owner: stack.owner.clone(), name: format!("{}{VARIABLES_SUFFIX}", stack.name) }
+}
+
+impl Stack {
+    pub fn latest(&self) -> Option<&Release> {
+        self.releases.last()
+    }
+
+    pub fn release(&self, number: u64) -> Option<&Release> {
+        self.releases.iter().find(|release| release.number == number)
+    }
+
+    /// The target of an automatic rollback.
+    pub fn last_done(&self) -> Option<&Release> {
+        self.releases.iter().rfind(|release| release.state == ReleaseState::Done)
+    }
+
+    /// The release that the stack is on: the latest one, unless that one returns or has returned.
+    pub fn current(&self) -> Option<&Release> {
+        let latest = self.latest()?;
+        latest.rollback.as_ref().map_or(Some(latest), |rollback| self.release(rollback.to))
+    }
+
+    /// The release that was done before the current one, which is the target of `covey rollback STACK`.
+    pub fn previous(&self) -> Option<&Release> {
+        let current = self.current()?.number;
+        self.releases.iter().rfind(|release| release.state == ReleaseState::Done && release.number < current)
+    }
+
+    pub fn source(&self, release: &Release) -> Option<&Source> {
+        self.sources.get(release.source.as_ref()?)
+    }
+
+    /// Returns `None` if the release lacks the job, or if the job had already shrunk to a summary.
+    pub fn definition(&self, release: &Release, job: &str) -> Option<&Definition> {
+        self.definitions.get(&release.jobs.get(job)?.definition)
+    }
+
+    /// The pinned images of the current and the previous release, which must not be pruned.
+    pub fn needed_images(&self) -> impl Iterator<Item = &String> {
+        let jobs =
+            self.current().into_iter().chain(self.previous()).flat_map(|release| release.jobs.values());
+        let definitions = jobs.filter_map(|job| self.definitions.get(&job.definition));
+        definitions.flat_map(|definition| definition.images.values())
+    }
+
+    /// The size that counts against the owner's share of the ledger.
+    pub(crate) fn bytes(&self) -> u64 {
+        let of_release = |release: &Release| {
+            let edits: u64 = release.edits.iter().map(Edit::bytes).sum();
+            RECORD_BYTES + RELEASED_JOB_BYTES * release.jobs.len() as u64 + edits
+        };
+        let releases: u64 = self.releases.iter().map(of_release).sum();
+        let definitions: usize = self.definitions.values().map(|it| it.document.charged_bytes).sum();
+        let sources: usize = self.sources.values().map(|source| source.json.len()).sum();
+        releases + (definitions + sources) as u64
+    }
+
+    /// Adds a release, and forgets the oldest ones. The last release that was done always stays.
+    fn push(&mut self, release: Release) {
+        self.releases.push(release);
+        if self.releases.len() > MAX_RELEASES {
+            let needed = self.last_done().map(|done| done.number);
+            let oldest = self.releases.iter().position(|release| Some(release.number) != needed);
+            self.releases.remove(oldest.unwrap_or_default());
+        }
+        let jobs = self.releases.iter().flat_map(|release| release.jobs.values());
+        let used: BTreeSet<&String> = jobs.map(|job| &job.definition).collect();
+        self.definitions.retain(|hash, _| used.contains(hash));
+        self.sources.retain(|hash, _| self.releases.iter().any(|it| it.source.as_ref() == Some(hash)));
+    }
+}
+
+impl Release {
+    /// Whether the release waits for its tasks. A failed one still does, because they may recover.
+    pub fn awaits_tasks(&self) -> bool {
+        matches!(self.state, ReleaseState::Running | ReleaseState::Failed) && self.rollback.is_none()
+    }
+
+    /// Returns the rollback while it is in progress.
+    pub fn open_rollback(&self) -> Option<&Rollback> {
+        self.rollback.as_ref().filter(|_| self.state == ReleaseState::Running)
+    }
+
+    fn end(&mut self, state: ReleaseState, now_ms: u64) {
+        self.state = state;
+        self.ended_ms = Some(now_ms);
+    }
+}
+
+impl JobRecord {
+    /// The name of the stack whose releases include this job. A pruned job has left its stack.
+    pub fn released_with(&self) -> Option<&str> {
+        self.stored().stack().filter(|_| !self.pruned && self.run.is_none())
+    }
+
+    /// Whether the job runs once, as a migration does. A rollback neither undoes nor repeats such a job.
+    pub fn runs_once(&self) -> bool {
+        self.is_batch() && self.schedule.is_none()
+    }
+}
+
+impl Ledger {
+    /// Returns the stacks of an owner, in the order of their names.
+    pub fn stacks_of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = (&'a StackKey, &'a Arc<Stack>)> {
+        let first = StackKey { owner: owner.into(), name: String::new() };
+        self.stacks.range(first..).take_while(move |(key, _)| key.owner == owner)
+    }
+
+    /// Returns the jobs of a stack, including the stopped ones.
+    pub fn members<'a>(
+        &'a self,
+        stack: &'a StackKey,
+    ) -> impl Iterator<Item = (&'a JobKey, &'a Arc<JobRecord>)> {
+        self.jobs_of(&stack.owner).filter(|(_, record)| record.released_with() == Some(stack.name.as_str()))
+    }
+
+    /// Returns the stack that a job belongs to.
+    pub fn stack_of(&self, job: &JobKey) -> Option<StackKey> {
+        Some(job.sibling(self.jobs.get(job)?.released_with()?))
+    }
+
+    /// Returns the version that a job must keep instead of returning to the version `target` with the given images
+    /// (PROTOCOL no-downgrade).
+    pub fn version_to_keep(
+        &self,
+        job: &JobKey,
+        target: Version,
+        document: &StoredDocument,
+        images: &BTreeMap<String, String>,
+    ) -> Option<Version> {
+        let record = self.jobs.get(job)?;
+        let ready = record.version_record(record.ready_version?)?;
+        let ready_job = ready.job()?;
+        let target_job = document.job().ok()?;
+        let has_new_image = !has_same_image(&ready_job, &ready.images, &target_job, images);
+        (ready.version > target && has_new_image && self.is_data_service(job, &ready_job))
+            .then_some(ready.version)
+    }
+
+    /// Whether a version of a job keeps data with a program that is not the user's own code. That code is an image that the stack
+    /// builds, or that one of its jobs runs without a volume.
+    fn is_data_service(&self, key: &JobKey, job: &Job) -> bool {
+        let Some(stack) = self.stack_of(key).and_then(|stack| self.stacks.get(&stack)) else { return false };
+        let Some(release) = stack.latest() else { return false };
+        let image = &job.task.image;
+        let is_built = stack.source(release).is_some_and(|source| source.builds.contains(image));
+        let definitions = release.jobs.keys().filter_map(|name| stack.definition(release, name));
+        let mut jobs = definitions.filter_map(|definition| definition.document.job().ok());
+        let is_own_code = is_built || jobs.any(|other| other.task.image == *image && !other.keeps_data());
+        job.keeps_data() && !is_own_code
+    }
+
+    fn stack_mut(&mut self, key: &StackKey) -> Option<&mut Stack> {
+        self.stacks.get_mut(key).map(Arc::make_mut)
+    }
+
+    fn latest_release_mut(&mut self, key: &StackKey) -> Option<&mut Release> {
+        self.stack_mut(key)?.releases.last_mut()
+    }
+
+    /// Forgets the releases of the stacks that have no jobs left. Their variables stay for as long as their volumes do,
+    /// because the data is useless without the password of its database.
+    pub(crate) fn forget_removed_stacks(&mut self) {
+        for (key, stack) in &self.stacks.clone() {
+            let latest = stack.latest().into_iter().flat_map(|release| release.jobs.keys());
+            let mut known_jobs = latest.map(|name| key.sibling(name));
+            if known_jobs.any(|job| self.jobs.contains_key(&job)) || self.members(key).next().is_some() {
+                continue;
+            }
+            let mut volumes = self.volumes.iter().filter(|(volume, _)| volume.job.owner == key.owner);
+            if !volumes.any(|(_, record)| record.stack.as_ref() == Some(&key.name)) {
+                self.stacks.remove(key);
+                self.secrets.remove(&variables_secret(key));
+            } else if !stack.releases.is_empty() {
+                self.stacks.insert(key.clone(), Arc::default());
+            }
+        }
+    }
+}
+
+/// Whether the tasks of two versions run the same image.
+fn has_same_image(
+    one: &Job,
+    images_of_one: &BTreeMap<String, String>,
+    other: &Job,
+    images_of_other: &BTreeMap<String, String>,
+) -> bool {
+    match (images_of_one.get(&one.task.image), images_of_other.get(&other.task.image)) {
+        (Some(one), Some(other)) => Pinned(one).is_same(Pinned(other)),
+        _ => false,
+    }
+}
