@@ -1,6 +1,7 @@
 //! The desired state, read from the ledger. The placer compares it with the nodes' reports.
 
 mod mirrors;
+mod stacks;
 pub(crate) mod variants;
 
 use std::{
@@ -44,6 +45,8 @@ pub struct Intent {
     pub freeze: Option<Freeze>,
     /// When the last freeze ended, in milliseconds since 1970.
     pub thawed_ms: u64,
+    /// Whether the ledger records releases, and so marks the updates that may convert data.
+    pub has_releases: bool,
     by_uid: BTreeMap<Uid, JobKey>,
     /// The jobs that may need a time-triggered step (`crate::timed`).
     pub(crate) timed: BTreeSet<JobKey>,
@@ -129,6 +132,7 @@ impl Intent {
         self.recoveries = ledger.recoveries.clone();
         self.freeze = ledger.freeze.clone();
         self.thawed_ms = ledger.thawed_ms;
+        self.has_releases = ledger.has_releases();
     }
 
     /// Brings an intent that was read from `before` up to date with `ledger`. Returns the keys of the jobs
@@ -364,6 +368,13 @@ impl DesiredJob {
         self.size(index, &mut spec);
         if let Some(attempt) = &mut spec.gang {
             attempt.number = self.record.gang_attempt();
+        }
+        // A restart by the liveness check would interrupt the conversion.
+        if let Some(health) = &mut spec.health
+            && self.settled(index).is_none()
+            && self.may_convert_until_deadline()
+        {
+            health.start_ms = health.start_ms.max(job.update.deadline_ms);
         }
         spec.env.extend(self.record.run.iter().flat_map(|run| run.variables()));
         let gate = spec.gate.clone().filter(|_| self.is_judged(self.version(index)));

@@ -56,7 +56,7 @@ pub struct View {
     pub predecessors: BTreeMap<TaskKey, Predecessor>,
     /// Whether a job starts only a few tasks until it has been measured. Simulated nodes measure nothing.
     pub ramps_up: bool,
-    /// Set in forecasts, where no time passes, so that a gang is retried at once.
+    /// Set in forecasts, where no time passes, so that a gang is retried at once and `update.delay` is skipped.
     pub skips_backoffs: bool,
     /// The tasks in `moving` that were preempted. They never return to a draining node.
     pub preempted: BTreeSet<TaskKey>,
@@ -236,6 +236,8 @@ pub struct NodeView {
     /// When each unready copy became unready, in milliseconds. This uses the placer's monotonic clock,
     /// because the nodes' clocks may be wrong.
     pub unready: BTreeMap<TaskKey, (Generation, u64)>,
+    /// When this placer saw each ready copy become ready, on the same clock as `unready`.
+    pub ready: BTreeMap<TaskKey, (Generation, u64)>,
     /// Offers that the node has not answered yet.
     pub offers: BTreeMap<TaskKey, OpenOffer>,
     /// Stops that the node has not completed yet.
@@ -338,6 +340,7 @@ impl NodeView {
     /// Removes a copy and its bookkeeping. Offers and stops are kept, because they may concern a newer copy.
     pub fn remove_task(&mut self, key: TaskKey) -> Option<Report> {
         self.unready.remove(&key);
+        self.ready.remove(&key);
         self.sent_forgets.remove(&key);
         self.sent_keeps.remove(&key);
         self.sent_restarts.remove(&key);

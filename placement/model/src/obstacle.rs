@@ -223,6 +223,15 @@ pub enum Infeasible {
         index: u32,
         limit: u32,
     },
+    /// The current copy must stay up until this task of another member of its stack is back.
+    Member {
+        job: String,
+        index: u32,
+    },
+    /// The task is next in its update, after the pause that `update.delay` sets.
+    UpdateDelay {
+        delay_ms: u64,
+    },
     /// A running batch task stays on its draining node until the deadline, so that its work is not lost.
     MayFinish,
     /// A drain is blocked by the disruption limit, because `index` is down and cannot be placed.
@@ -268,6 +277,11 @@ impl Infeasible {
         matches!(self, Infeasible::VolumeUnavailable(volume) if volume.cause != Unavailability::NotRestored)
     }
 
+    /// Whether the task only waits for its turn to be taken down.
+    pub fn is_turn(&self) -> bool {
+        matches!(self, Infeasible::Member { .. } | Infeasible::UpdateDelay { .. })
+    }
+
     /// Whether the obstacle is transient: it clears by itself soon, or when another task's obstacles do.
     pub fn is_passing(&self) -> bool {
         matches!(
@@ -286,6 +300,8 @@ impl Infeasible {
                 | Infeasible::Parallelism { .. }
                 | Infeasible::Dependency { .. }
                 | Infeasible::DisruptionLimit { .. }
+                | Infeasible::Member { .. }
+                | Infeasible::UpdateDelay { .. }
                 | Infeasible::MayFinish
                 | Infeasible::DrainWaitsForPlace { .. }
         )
@@ -480,6 +496,13 @@ impl fmt::Display for Obstacle {
                 "index {index} has no place, and no more tasks of the job may be down (`max_unavailable`); \
                  `covey node drain {nodes} --deadline 10m` stops it anyway"
             ),
+            Infeasible::Member { job, index } => write!(
+                f,
+                "it waits until {job}/{index} is ready: services with the same image and their own volumes go down one at a time"
+            ),
+            Infeasible::UpdateDelay { delay_ms } => {
+                write!(f, "the update pauses for {} between two tasks (`delay`)", format_duration(*delay_ms))
+            }
             Infeasible::DisruptionLimit { index, limit } => {
                 let limit = if *limit == 1 { "one".to_string() } else { limit.to_string() };
                 write!(

@@ -123,6 +123,12 @@ fn must_stay_up(
     if job.kind == Kind::Batch && job.max_unavailable.is_none() {
         return None;
     }
+    for other in needs.intent.other_members(wanted) {
+        let up = settled_tasks(needs, other, leaving);
+        if let Some(index) = other.indexes().find(|index| !up.contains(&other.task(*index))) {
+            return Some(Infeasible::Member { job: other.key.name.clone(), index });
+        }
+    }
     let up = settled_tasks(needs, wanted, leaving);
     let others = wanted
         .indexes()

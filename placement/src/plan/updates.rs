@@ -6,4 +6,5 @@ pub(crate) mod lost_nodes;
 pub(crate) mod preview;
 pub(crate) mod replace;
 pub(crate) mod start_first;
+mod turns;
 pub(crate) mod update_step;

@@ -4,6 +4,7 @@ mod finished;
 pub(crate) mod groups;
 pub(crate) mod protection;
 mod proxy_gate;
+mod stacks;
 pub(crate) mod start_first;
 mod stopped;
 

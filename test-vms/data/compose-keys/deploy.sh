@@ -10,7 +10,7 @@ RELEASE=1 up
 observe 'scale deploy.placement.constraints' runs_with scaled COVEY_NODE 'h2 h2'
 observe 'deploy.mode' runs_with global COVEY_NODE 'h1 h2'
 observe 'deploy.replicas' runs_with watched RELEASE '1 1'
-for task in watched/{0,1} parallel/{0,1,2,3} overlapping/0 paused/0; do
+for task in watched/{0,1} delayed/{0,1} parallel/{0,1,2,3} overlapping/0 paused/0; do
     eventually has_settled "deploy-$task"
 done
 observe 'deploy.placement.max_replicas_per_node' runs_with capped COVEY_NODE 'h1 h2'
@@ -22,3 +22,4 @@ observe 'deploy.update_config.failure_action' prints halted covey job deploy-pau
 observe 'deploy.update_config.failure_action deploy.update_config.order' runs_with paused RELEASE 2
 observe 'deploy.update_config.parallelism' runs_with parallel RELEASE '1 2 2 2'
 observe 'deploy.update_config.monitor' runs_with watched RELEASE '1 2'
+observe 'deploy.update_config.delay' runs_with delayed RELEASE '1 2'

@@ -12,6 +12,10 @@ services:
     environment: [RELEASE]
     deploy: { replicas: 2, update_config: { monitor: 1h, order: stop-first } }
     x-covey: { update: { deadline: 2h } }
+  delayed:
+    image: box:1
+    environment: [RELEASE]
+    deploy: { replicas: 2, update_config: { delay: 1h, monitor: 0s, order: stop-first } }
   overlapping:
     image: box:1
     environment: [RELEASE]

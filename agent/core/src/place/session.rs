@@ -245,6 +245,7 @@ fn apply_full_report(node: &mut NodeView, tasks: Vec<Report>, now: Now) {
     tasks.into_iter().for_each(|report| apply_task_report(node, report, now));
     let tasks = &node.tasks;
     node.unready.retain(|key, _| tasks.contains_key(key));
+    node.ready.retain(|key, _| tasks.contains_key(key));
     node.stops.retain(|key, stop| tasks.get(key).is_some_and(|t| is_pending_stop(t, *stop)));
 }
 
@@ -320,10 +321,13 @@ fn apply_task_report(node: &mut NodeView, report: Report, now: Now) {
         }
         _ => {}
     }
-    if report.ready {
-        node.unready.remove(&key);
-    } else if node.unready.get(&key).is_none_or(|(copy, _)| *copy != report.generation) {
-        node.unready.insert(key, (report.generation, now.mono_ms));
+    let (entered, left) = match report.ready {
+        true => (&mut node.ready, &mut node.unready),
+        false => (&mut node.unready, &mut node.ready),
+    };
+    left.remove(&key);
+    if entered.get(&key).is_none_or(|(copy, _)| *copy != report.generation) {
+        entered.insert(key, (report.generation, now.mono_ms));
     }
     node.tasks.insert(key, report);
 }

@@ -176,7 +176,7 @@ impl Service<'_> {
         project.note_unknown_keys(
             "update_config",
             node,
-            &["parallelism", "order", "monitor", "failure_action"],
+            &["parallelism", "order", "delay", "monitor", "failure_action"],
         )?;
         for (key, node) in node.keys()? {
             let at = &node.at;
@@ -184,6 +184,7 @@ impl Service<'_> {
                 ("parallelism", Some("0")) => self.set(&["max_unavailable"], "100%", at),
                 ("parallelism", _) => self.set(&["max_unavailable"], node.whole()?, at),
                 ("order", order) => self.set(&["update", "start_first"], order == Some("start-first"), at),
+                ("delay", _) => self.set(&["update", "delay"], units::time(node)?, at),
                 ("monitor", _) => self.set(&["update", "watch"], units::time(node)?, at),
                 ("failure_action", Some("continue")) => {
                     project.note(at, "`continue`: covey rolls back a failed update")

@@ -359,6 +359,12 @@ pub(super) static UPDATE: Keys = Keys {
         ),
         key("watch", Form::Time, "How long a new task must be ready. Default `10s`."),
         key(
+            "delay",
+            Form::Time,
+            "The pause after a new task has become ready, before the next task is replaced. Default `0s`.",
+        )
+        .since_level(2),
+        key(
             "retries",
             Form::Whole,
             "How many times a new task may fail before its index counts as failed. Default 2.",

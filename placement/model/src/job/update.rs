@@ -78,6 +78,8 @@ pub struct UpdatePolicy {
     pub traffic: BTreeMap<u32, u8>,
     /// How long a task of the new version must stay ready to pass, in milliseconds.
     pub watch_ms: u64,
+    /// The pause after an updated task has become ready, before the next task is taken down, in milliseconds.
+    pub delay_ms: u64,
     /// How often a task of the new version may fail before its index counts as failed.
     pub retries: u32,
     /// How many indexes may fail before the update is given up.
@@ -164,6 +166,7 @@ impl Default for UpdatePolicy {
             stages: Vec::from([Stage::Tasks(Share::Tasks(1))]),
             traffic: BTreeMap::new(),
             watch_ms: DEFAULT_WATCH_MS,
+            delay_ms: 0,
             retries: 2,
             failures: 0,
             rollback: true,

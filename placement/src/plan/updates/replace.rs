@@ -11,7 +11,10 @@ use model::{
     task::State,
 };
 
-use super::start_first::{self, Start};
+use super::{
+    start_first::{self, Start},
+    turns,
+};
 use crate::{
     plan::{
         Plan, PlannedRestart, PlannedStop, allocs,
@@ -127,10 +130,12 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
     let limit = wanted.job.as_deref().map_or(1, Job::disruption_limit);
     let purpose = if copy.is_drained() { Purpose::Move } else { Purpose::Update };
     let blocker = now.down.blocker(key.index, purpose, limit);
-    if blocker.is_none() && start_beside(now, copy, nodes, plan) {
+    let member = member_obstacle(now, copy, plan);
+    let may_go_down = blocker.is_none() && member.is_none();
+    if may_go_down && start_beside(now, copy, nodes, plan) {
         return;
     }
-    let stuck = match (handover, blocker) {
+    let stuck = match (handover.or(member), blocker) {
         (Some(obstacle), _) => Err(Arc::new(Vec::from([obstacle]))),
         (None, Some(index)) => {
             let pending = plan.pending.get(&wanted.task(index)).filter(|pending| !pending.unknown);
@@ -163,12 +168,21 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
             let at = wanted.restart_at(key.index);
             let sent = copy.node.sent_restarts.get(&key).is_some_and(|sent| *sent >= at);
             let is_current = wanted.change(copy.report.version, key.index) == Change::None;
-            if blocker.is_none() && is_current && copy.report.restart_at < at && !sent {
+            if may_go_down && is_current && copy.report.restart_at < at && !sent {
                 now.down.add(key.index, DownCause::Ordered);
                 plan.restarts.push(PlannedRestart { node: copy.id, key, generation, at, if_down });
             }
         }
     }
+}
+
+/// Why the copy must stay up for another member of its stack. A copy that is down already never waits, because members
+/// may need each other to become ready.
+fn member_obstacle(now: &JobProgress<'_>, copy: &Copy<'_>, plan: &Plan) -> Option<Obstacle> {
+    if !copy.serves() {
+        return None;
+    }
+    turns::awaited_member(now.cell, now.wanted, plan).map(|reason| Obstacle::on(reason, &copy.node.name))
 }
 
 /// Whether a drain leaves the copy alone until its deadline (PROTOCOL finish-before-deadline).
@@ -186,6 +200,9 @@ fn restart_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
     let key = copy.report.key;
     let generation = copy.report.generation;
     let if_down = !copy.report.ready;
+    if let Some(obstacle) = member_obstacle(now, copy, plan) {
+        return plan.block(key, obstacle);
+    }
     let limit = now.wanted.job.as_deref().map_or(1, Job::disruption_limit);
     if now.down.blocker(key.index, Purpose::Move, limit).is_some()
         || start_first::may_restart(now.wanted) && start_beside(now, copy, nodes, plan)

@@ -13,15 +13,16 @@ use model::{
     job::{Job, Kind, quantity::format_duration, timing::AfterFailure, update::Stage},
     obstacle::{Infeasible, Obstacle},
     task::{
-        GateReport, GateVerdict, State,
+        Cause, GateReport, GateVerdict, State,
         symptom::{Symptom, SymptomKind},
     },
+    util::text::truncate,
 };
 
 use super::{
     earlier_limits::{has_earlier_limits, is_replaced},
     lost_nodes::lost_nodes,
-    start_first,
+    start_first, turns,
 };
 use crate::{
     intent::{DesiredJob, Verdict},
@@ -39,6 +40,9 @@ use crate::{
 /// An update fails once this many nodes were lost soon after a task of the new version started on them. A
 /// single loss may be a coincidence.
 const MAX_LOST_NODES: u32 = 2;
+
+/// A cause has a limited length, so a quote that comes before advice is cut to this.
+const MAX_ADVISED_QUOTE_BYTES: usize = 160;
 
 /// An open update, and all that its next step depends on.
 struct StepInput<'a> {
@@ -72,6 +76,12 @@ enum Next {
     Step(UpdateStep),
     /// Wait until this wall time, in milliseconds since 1970, unless a report changes something.
     At(u64),
+    /// This index is next, but must wait for its turn. The deadline does not apply, and the release restarts it.
+    Turn {
+        index: u32,
+        reason: Infeasible,
+        until_ms: Option<u64>,
+    },
     Nothing,
 }
 
@@ -160,6 +170,10 @@ pub(crate) fn update_steps(
         match next {
             Next::Step(step) => propose(wanted, id, step, cell, plan),
             Next::At(ms) => plan.wake_at(ms),
+            Next::Turn { index, reason, until_ms } => {
+                plan.block(wanted.task(index), Obstacle::everywhere(reason));
+                until_ms.into_iter().for_each(|ms| plan.wake_at(ms));
+            }
             Next::Nothing => {}
         }
     }
@@ -317,7 +331,7 @@ fn next_step(input: &StepInput<'_>) -> Next {
         && let Some(step) = stage_step(input, &failed)
         && !gate.as_ref().is_some_and(|gate| holds_back(gate, &step))
     {
-        return Next::Step(step);
+        return in_turn(input, step);
     }
     if view.wall_ms < ends_ms {
         return Next::At(ends_ms);
@@ -334,6 +348,29 @@ fn next_step(input: &StepInput<'_>) -> Next {
     let task = open.map(|task| waiting_reason(wanted, task, plan));
     let cause = UpdateCause::NoProgress { deadline_ms: job.update.deadline_ms, task };
     give_up(open.map(|task| task.index), cause)
+}
+
+/// Holds back the release of serving tasks while another member is down, or while `update.delay` has not passed.
+fn in_turn(&StepInput { wanted, job, seen, cell, plan, .. }: &StepInput<'_>, step: UpdateStep) -> Next {
+    let UpdateStep::Release { indexes, withdrawn } = &step else { return Next::Step(step) };
+    let serving: BTreeSet<u32> = seen
+        .iter()
+        .filter(|task| indexes.contains(&task.index) && task.needs_stages && serves(task))
+        .map(|task| task.index)
+        .collect();
+    let Some(&index) = serving.first() else { return Next::Step(step) };
+    let until_ms = turns::pause_ends_ms(cell, wanted);
+    let pause = until_ms.map(|_| Infeasible::UpdateDelay { delay_ms: job.update.delay_ms });
+    let Some(reason) = turns::awaited_member(cell, wanted, plan).or(pause) else { return Next::Step(step) };
+    let down = indexes - &serving;
+    match down.is_empty() {
+        true => Next::Turn { index, reason, until_ms },
+        false => Next::Step(UpdateStep::Release { indexes: down, withdrawn: withdrawn.clone() }),
+    }
+}
+
+fn serves(task: &Seen<'_>) -> bool {
+    task.copy.is_some_and(|copy| copy.serves())
 }
 
 /// Returns the report of the gate on the proxy's metrics, unless that gate is met or does not apply.
@@ -389,7 +426,16 @@ fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, UpdateCause>) -> Opt
             && task.copy.is_none()
             && pending.is_some_and(|pending| pending.obstacles.iter().any(returns))
     };
-    let withdrawn: BTreeSet<u32> = staged().filter(outside).map(|task| task.index).collect();
+    // Several members can be released at the same moment. Those that did not get the turn wait for another release, so
+    // that their deadlines do not run.
+    let has_lost_turn = |task: &&Seen<'_>| {
+        task.is_released
+            && task.copy.is_some_and(|copy| copy.report.version != update.to)
+            && plan.obstacles_of(wanted.task(task.index)).iter().any(|why| why.reason.is_turn())
+            && turns::awaited_member(input.cell, wanted, plan).is_some()
+    };
+    let withdrawn: BTreeSet<u32> =
+        staged().filter(|task| outside(task) || has_lost_turn(task)).map(|task| task.index).collect();
     if !withdrawn.is_empty() {
         return Some(UpdateStep::Release { indexes: BTreeSet::new(), withdrawn });
     }
@@ -443,6 +489,11 @@ fn is_up(task: &Seen<'_>) -> bool {
 fn failed_tasks(
     &StepInput { wanted, job, update, seen, cell, .. }: &StepInput<'_>,
 ) -> BTreeMap<u32, UpdateCause> {
+    // While a service of a stack is down, a failed check is enough (PROTOCOL quick-rollback).
+    let is_urgent = cell.intent.has_releases
+        && job.task.container.stack.is_some()
+        && !wanted.may_convert_until_deadline()
+        && !seen.iter().any(serves);
     let failed = |task: &Seen<'_>| -> Option<UpdateCause> {
         let key = wanted.task(task.index);
         let name = &wanted.key.name;
@@ -492,7 +543,11 @@ fn failed_tasks(
             return Some(cause(1, &gate.text, None));
         }
         let tries = report.failures;
-        (is_new(report.version, report.restart_at) && tries > retries)
+        let was_killed = tries > 0 && report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Unhealthy);
+        // A task that was changed in place may have been failing before the update.
+        let has_failed_check = wanted.update_change(task.index) == Some(Change::Restart)
+            && (report.healthy == Some(false) || was_killed && report.state != State::Running);
+        (is_new(report.version, report.restart_at) && (tries > retries || is_urgent && has_failed_check))
             .then(|| cause(tries, report.reason.as_deref().unwrap_or("it ended"), report.symptom.clone()))
     };
     seen.iter().filter(|task| task.is_released).filter_map(|task| Some((task.index, failed(task)?))).collect()
@@ -513,5 +568,16 @@ fn waiting_reason(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> StuckTas
     // A gate has no value until its task is ready.
     let gate = report.and_then(|report| report.gate.as_ref()).filter(|_| task.is_ready);
     let reason = reason.or_else(|| gate.map(|gate| gate.text.clone()));
+    let has_waited_for_conversion =
+        wanted.may_convert_until_deadline() && report.is_some_and(|report| report.healthy == Some(false));
+    let reason = if has_waited_for_conversion { Some(with_conversion_advice(reason)) } else { reason };
     StuckTask { name: wanted.key.name.clone(), index: task.index, reason, symptom }
+}
+
+fn with_conversion_advice(reason: Option<String>) -> String {
+    let reason = truncate(reason.unwrap_or_else(|| "its check fails".into()), MAX_ADVISED_QUOTE_BYTES);
+    format!(
+        "{reason}; covey waited because the new image may have been converting its data; \
+         `start_period` (`start` in a job file) sets how long that may take"
+    )
 }

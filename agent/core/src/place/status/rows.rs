@@ -266,7 +266,7 @@ impl Active {
                 let is_old =
                     wanted.is_some_and(|w| w.change(report.version, report.key.index) > Change::None);
                 let what = if is_old { "a new version waits" } else { "it cannot move yet" };
-                let waits = stuck.map(|o| format!("{what}: {o}"));
+                let waits = stuck.map(|o| if o.reason.is_turn() { o.text() } else { format!("{what}: {o}") });
                 let closed =
                     wanted.filter(|wanted| awaits_ports(wanted, report)).map(|_| PORTS_CLOSED.into());
                 report.reason.clone().or(waits).or(closed).or_else(|| self.came_from(id, wanted?, report))

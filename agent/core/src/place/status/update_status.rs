@@ -144,14 +144,16 @@ impl Active {
         self.intent.freeze.is_some() && wanted.record.update_waits_for_thaw()
     }
 
-    /// Why a released task is not replaced yet.
+    /// Why the next task is not replaced yet.
     fn held_up(&self, wanted: &DesiredJob) -> Option<String> {
         let update = wanted.record.open_update()?;
         let released = update.released.iter().map(|index| wanted.task(*index));
         let blocked = released.filter_map(|key| self.plan.blocked.get(&key));
         let pending = update.released.iter().filter_map(|index| self.plan.pending.get(&wanted.task(*index)));
         let mut all = blocked.chain(pending.map(|pending| &pending.obstacles)).flat_map(|all| all.iter());
-        all.find(|obstacle| !matches!(obstacle.reason, Infeasible::Offered)).map(ToString::to_string)
+        let of_job = self.plan.blocked.range(wanted.task(0)..=wanted.task(u32::MAX));
+        let turn = of_job.flat_map(|(_, all)| all.iter()).find(|obstacle| obstacle.reason.is_turn());
+        all.find(|obstacle| !matches!(obstacle.reason, Infeasible::Offered)).or(turn).map(ToString::to_string)
     }
 }
 

@@ -61,6 +61,7 @@ pub(super) fn policy(root: &Table<'_>, job: &Job) -> Result<UpdatePolicy, Docume
     if let Some(f) = table.get("stages") {
         read_stages(&f, &mut policy)?;
     }
+    table.read("delay", &mut policy.delay_ms, |f| duration(f, 0..=DAY_MS))?;
     table.read("retries", &mut policy.retries, |f| f.integer_u32(0..=MAX_RETRIES))?;
     table.read("failures", &mut policy.failures, |f| f.integer_u32(0..=MAX_COUNT))?;
     table.read("rollback", &mut policy.rollback, Field::flag)?;
