@@ -378,7 +378,17 @@ impl DesiredJob {
         }
         spec.env.extend(self.record.run.iter().flat_map(|run| run.variables()));
         let gate = spec.gate.clone().filter(|_| self.is_judged(self.version(index)));
-        Ok(TaskSpec { gate, ..spec })
+        Ok(TaskSpec { gate, is_recovery: self.is_recovery(index), ..spec })
+    }
+
+    /// Whether an index has dependencies, and starts a version that has run before (PROTOCOL dependencies). The
+    /// rollback of a stack submits an earlier definition again, so an equivalent version counts too.
+    pub(crate) fn is_recovery(&self, index: u32) -> bool {
+        let changes = self.settled(index).map_or(&self.changes, |settled| &settled.changes);
+        let is_equivalent =
+            |version| version == self.version(index) || change_of(changes, version, index) != Change::Restart;
+        self.template(index).is_some_and(|task| !task.container.depends_on.is_empty())
+            && self.record.versions.iter().any(|known| known.passed && is_equivalent(known.version))
     }
 
     /// The percentage of the domains' requests that the last update's new version gets, if a stage has set one.

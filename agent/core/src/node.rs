@@ -490,9 +490,9 @@ impl NodeCore {
 // Implements `depends_on`: each start of a task waits until its dependencies have reached the required
 // condition (PROTOCOL dependencies).
 
-/// The maximum wait without contact to a placer. The dependencies may well be running, but this node cannot
-/// find out.
-const MAX_WAIT_ALONE_MS: u64 = 30_000;
+/// The maximum wait of a service whose version has run before: its dependencies may need it to become ready. It also
+/// limits any wait without contact to a placer, during which this node cannot find out whether they are running.
+const MAX_DEPENDENCY_WAIT_MS: u64 = 30_000;
 
 impl NodeCore {
     /// Returns whether the task must wait for a dependency. If so, sets the task's reason to name it.
@@ -509,7 +509,7 @@ impl NodeCore {
         let Some((name, condition)) = unmet else { return false };
         let reason = format!("waits until {name} {condition}");
         let since = task.depends_since.unwrap_or(now);
-        if self.wait_ends(since) <= now {
+        if self.wait_ends(task, since) <= now {
             return false;
         }
         if let Some(task) = self.tasks.get_mut(&copy) {
@@ -528,11 +528,16 @@ impl NodeCore {
 
     /// Monotonic time at which a task stops waiting, unless a placer is heard before.
     pub(crate) fn dependency_due(&self, task: &Task) -> Option<u64> {
-        Some(self.wait_ends(task.depends_since?)).filter(|at| *at > self.now.mono_ms)
+        Some(self.wait_ends(task, task.depends_since?)).filter(|at| *at > self.now.mono_ms)
     }
 
-    fn wait_ends(&self, since_ms: u64) -> u64 {
-        since_ms.max(self.placer_heard_ms) + MAX_WAIT_ALONE_MS
+    fn wait_ends(&self, task: &Task, since_ms: u64) -> u64 {
+        // The offer of a version's first copy cannot say that the version has run, but the copy's record does.
+        let has_run_here = !task.is_batch() && (task.record.exit.is_some() || task.record.watched);
+        match task.record.spec.is_recovery || has_run_here {
+            true => since_ms + MAX_DEPENDENCY_WAIT_MS,
+            false => since_ms.max(self.placer_heard_ms) + MAX_DEPENDENCY_WAIT_MS,
+        }
     }
 
     /// Returns the furthest condition that a job has reached. For local tasks, the node's own state overrides

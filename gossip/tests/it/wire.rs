@@ -90,6 +90,7 @@ fn spec() -> TaskSpec {
         gang: None,
         lease_ms: None,
         ceilings: None,
+        is_recovery: false,
     }
 }
 

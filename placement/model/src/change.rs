@@ -37,6 +37,7 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
         old.sizing.automatic.resize(&mut bare.request, Size::of(&old.request));
     }
     bare.watch_ms = old.watch_ms;
+    bare.is_recovery = old.is_recovery;
     bare.gate.clone_from(&old.gate);
     if old.alloc.as_ref().zip(new.alloc.as_ref()).is_some_and(|(old, new)| old.set == new.set) {
         bare.alloc.clone_from(&old.alloc);

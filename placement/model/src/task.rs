@@ -232,6 +232,9 @@ pub struct TaskSpec {
     pub lease_ms: Option<u64>,
     /// What all tasks of the owner may use on the node, as of this offer. `None` unless the owner is a tenant.
     pub ceilings: Option<NodeCeilings>,
+    /// The task has dependencies, and its version has run before. It then waits for them only for a short time.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub is_recovery: bool,
 }
 
 fn usual() -> bool {
@@ -611,6 +614,7 @@ impl Job {
             watch_ms: self.update.watch_ms,
             lease_ms: self.lease_ms,
             ceilings: None,
+            is_recovery: false,
             gate: self.update.gate.clone(),
             alloc: self.alloc.clone().map(|set| Box::new(InAlloc { set, ..InAlloc::default() })),
         })

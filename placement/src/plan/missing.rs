@@ -112,7 +112,9 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
     } else if let Some(obstacle) = volumes::being_renamed(cell, wanted, index) {
         now.down.add(index, DownCause::Ordered);
         Some(Pending::because(obstacle))
-    } else if let Some(job) = dependencies::unplaced(cell, wanted, index).next() {
+    } else if let Some(job) = dependencies::unplaced(cell, wanted, index).next()
+        && !wanted.is_recovery(index)
+    {
         now.down.add(index, DownCause::Unplaced);
         everywhere(Infeasible::Dependency { job: job.key.name.clone() })
     } else if let Some(reason) = sidecars::without_main(cell, wanted, index) {

@@ -45,6 +45,7 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         gang: None,
         lease_ms: None,
         ceilings: None,
+        is_recovery: false,
     }
 }
 
@@ -55,6 +56,7 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             // These words describe the offer, not the task.
             None if matches!(*word, "remark" | "finished" | "alternatives") => {}
             Some(("beside" | "version" | "victims", _)) => {}
+            None if *word == "recovery" => spec.is_recovery = true,
             None if *word == "batch" => spec.kind = Kind::Batch,
             None if *word == "may-finish" => spec.container.may_finish = true,
             None if *word == "private" => spec.container.network = Network::Private,

@@ -7,7 +7,10 @@ use model::{
     job::{Band, Kind},
 };
 
-use crate::plan::{constraints::mirrors, settle::JobProgress};
+use crate::plan::{
+    constraints::{dependencies, mirrors},
+    settle::JobProgress,
+};
 
 /// Identifies the tasks that compete with each other as equals. The lower queue chooses first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +37,8 @@ pub(super) struct Waiting {
     pub(super) is_gang: bool,
     /// The last copy has ended, and its node still has the record.
     pub(super) has_ended: bool,
+    /// A job in its `depends_on` has no node yet, and gets its room first.
+    follows_dependency: bool,
 }
 
 impl Waiting {
@@ -65,6 +70,8 @@ pub(super) fn all_waiting(jobs: &[JobProgress<'_>]) -> Vec<Waiting> {
             let is_new = is_new && mirrors::home(now.cell, now.wanted.task(indexes.start)).is_none();
             // Otherwise a gang could skip the queue again and again, just by failing.
             let is_new = is_new || is_gang;
+            let follows_dependency =
+                dependencies::unplaced(now.cell, now.wanted, indexes.start).next().is_some();
             all.push(Waiting {
                 queue: Queue { priority: Reverse(job.priority), is_new },
                 band: job.band,
@@ -74,9 +81,10 @@ pub(super) fn all_waiting(jobs: &[JobProgress<'_>]) -> Vec<Waiting> {
                 indexes,
                 is_gang: is_gang && !has_ended,
                 has_ended,
+                follows_dependency,
             });
         }
     }
-    all.sort_by_key(|waiting| (waiting.queue, waiting.owner, waiting.batch));
+    all.sort_by_key(|waiting| (waiting.queue, waiting.owner, waiting.batch, waiting.follows_dependency));
     all
 }

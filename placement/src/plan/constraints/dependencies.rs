@@ -1,4 +1,5 @@
 //! Places the jobs in `depends_on` first. A task cannot start without them, so it must not hold room that they need.
+//! A task whose version has run before only chooses its node after them, because nothing may block a recovery.
 
 use model::{
     ids::JobKey,
@@ -16,7 +17,7 @@ use crate::plan::{
 };
 use crate::volume_affinity::Affinity;
 
-/// Returns the dependencies that an index must wait for because they should run, but have no task on any node.
+/// Returns the dependencies of an index that should run, but have no task on any node.
 pub(in crate::plan) fn unplaced<'a>(
     cell: Cell<'a>,
     wanted: &'a DesiredJob,
@@ -49,6 +50,7 @@ pub(in crate::plan) fn is_waiting(now: &JobProgress<'_>, copy: &Copy<'_>) -> boo
     let report = copy.report;
     report.state == State::Starting
         && report.pid.is_none()
+        && !now.wanted.is_recovery(report.key.index)
         && unplaced(now.cell, now.wanted, report.key.index).next().is_some()
 }
 

@@ -44,3 +44,17 @@ fn a_job_counts_as_pruned_until_it_is_started() {
     assert!(!record(&world).stopped && !record(&world).pruned);
     assert!(world.ledger.try_command(0, start).is_err(), "the job is no longer stopped");
 }
+
+#[test]
+fn only_a_new_version_stays_unplaced_while_its_dependency_has_no_node() {
+    let mut world = running(json!({"depends_on": {"db": "ready"}}));
+    world.entry(Command::Stop { job: job("me", "web"), index: None });
+    world.settle();
+    world.submit("me", "db", json!({"task.memory": "64GiB"}));
+    world.submit("me", "new", json!({"depends_on": {"db": "ready"}}));
+    world.entry(start_command(&world));
+    let offers = world.plan().offers;
+    let offered: Vec<_> =
+        offers.iter().map(|offer| (offer.spec.job.name.as_str(), offer.spec.is_recovery)).collect();
+    assert_eq!(offered, [("web", true)]);
+}

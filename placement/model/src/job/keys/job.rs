@@ -206,7 +206,7 @@ pub static JOB: Keys = Keys {
         key(
             "depends_on",
             Form::Map(&Form::Choice(&["started", "ready", "succeeded"])),
-            "Jobs of the same owner for which each start of a task waits: `{ db = \"ready\" }`. A node that cannot reach the placer waits 30 s at most.",
+            "Jobs of the same owner for which each start of a task waits: `{ db = \"ready\" }`. The wait ends after 30 s if this version of a service has run before, or if the node cannot reach the placer.",
         ),
         required("task", Form::Table(&TASK), "What each task runs."),
         key(
