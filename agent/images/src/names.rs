@@ -321,7 +321,7 @@ impl Images {
         self.remove(&own.to_string()).await
     }
 
-    /// Fails if an active job uses the name, because the job needs it for its next change.
+    /// Fails if a job uses the name, because the job needs it for its next change or start.
     fn refuse_if_used(&self, reference: &Reference) -> Result<(), Refusal> {
         let ledger = self.inner.cell.state();
         let is_it = |name: &str, owner: &str| {
@@ -330,7 +330,7 @@ impl Images {
             })
         };
         let uses = |owner: &str, record: &JobRecord| {
-            !record.is_ended() && record.images.keys().any(|name| is_it(name, owner))
+            needs_images(record) && record.images.keys().any(|name| is_it(name, owner))
         };
         let jobs: Vec<String> = ledger
             .jobs
@@ -343,7 +343,7 @@ impl Images {
             [one] => format!("the job {one} uses it"),
             [one, more @ ..] => format!("the job {one} uses it, and {} more", more.len()),
         };
-        Err(Refusal::conflict(text, "stop the job first, or let it use another image"))
+        Err(Refusal::conflict(text, "remove the job with `covey rm`, or let it use another image"))
     }
 
     /// Looks up an image name on this node, and returns it in the form that is sent to other nodes.
@@ -378,13 +378,14 @@ impl Images {
         Ok(Some(digest))
     }
 
-    /// Images of all tasks on this node, and of all jobs in the cell.
+    /// Images of all tasks on this node, of all jobs in the cell, and of each stack's current and previous release.
     pub(crate) async fn in_use(&self) -> Result<Vec<Digest>, Refusal> {
         let mut used = self.inner.node.read(|core| core.images()).await.ok_or_else(|| agent_ending(()))?;
         let ledger = self.inner.cell.state();
-        let wanted = ledger.jobs.values().filter(|job| !job.is_ended());
-        let manifests =
-            wanted.flat_map(|job| job.needed_images()).flat_map(|image| Pinned(image).manifests());
+        let of_jobs =
+            ledger.jobs.values().filter(|job| needs_images(job)).flat_map(|job| job.needed_images());
+        let of_stacks = ledger.stacks.values().flat_map(|stack| stack.needed_images());
+        let manifests = of_jobs.chain(of_stacks).flat_map(|image| Pinned(image).manifests());
         used.extend(manifests.map(|(_, manifest)| manifest.to_owned()));
         Ok(used.iter().filter_map(|digest| digest.parse().ok()).collect())
     }
@@ -430,6 +431,11 @@ impl Images {
     fn queried(&self, answered: Vec<NodeId>, unanswered: Vec<NodeId>) -> QueriedNodes {
         QueriedNodes { answered: self.node_names(answered), unanswered: self.node_names(unanswered) }
     }
+}
+
+/// Whether the job runs, or is stopped and can be started again.
+fn needs_images(job: &JobRecord) -> bool {
+    !job.is_ended() || job.stopped && job.run.is_none()
 }
 
 fn image_name(store: &oci_image::content::Store, named: NamedImage) -> ImageName {

@@ -1,7 +1,7 @@
 //! Garbage collection of unused images: by age, under disk pressure, and by `covey image prune`. Each node
 //! collects its own images. Images of jobs in the ledger and of runs on this node are kept, and so are running
 //! transfers. An image that was loaded from a file may exist nowhere else, so it is removed only on request.
-//! The images of stopped jobs do not expire, and are the last to be removed when the disk is short.
+//! The images of stopped jobs, and of each stack's current and previous release, are always kept.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -11,7 +11,6 @@ use api::documents::images::NodePruned;
 use host::clock;
 use model::{
     error::Refusal,
-    image::Pinned,
     util::text::{counted, list},
 };
 use oci_image::{
@@ -140,13 +139,12 @@ impl Images {
         // Running images count as used until now.
         self.mark_images_in_use().await;
         let until = clock::file_cutoff_ms(clock::millis(policy.max_unused_age));
-        let startable = self.of_stopped_jobs();
         let store = self.inner.store.clone();
         let expired = move |all: &mut Vec<StoredImage>| {
             // A date in the future comes from a wrong clock, and would keep the image until then.
             let now_ms = clock::machine_now().wall_ms;
             all.iter().filter(|held| held.used_ms > now_ms).for_each(|held| store.mark_used(&held.digest));
-            all.retain(|held| held.used_ms <= until && !held.loaded && !startable.contains(&held.digest));
+            all.retain(|held| held.used_ms <= until && !held.loaded);
         };
         match self.collect(expired, false).await {
             Ok(pruned) => self.log_pruned(&pruned, "unused for a long time"),
@@ -244,22 +242,12 @@ impl Images {
     /// Removes the image that was unused for the longest time, if there is one.
     async fn collect_oldest(&self) -> Result<NodePruned, Refusal> {
         let fresh = clock::machine_now().wall_ms.saturating_sub(MIN_UNUSED_AGE_MS);
-        let startable = self.of_stopped_jobs();
         let oldest = move |all: &mut Vec<StoredImage>| {
             all.retain(|held| held.used_ms < fresh && !held.loaded);
-            all.sort_by_key(|held| (startable.contains(&held.digest), held.used_ms));
+            all.sort_by_key(|held| held.used_ms);
             all.truncate(1);
         };
         self.collect(oldest, false).await
-    }
-
-    /// The images that stopped jobs need for `covey start`, and for a rollback after it.
-    pub(crate) fn of_stopped_jobs(&self) -> BTreeSet<Digest> {
-        let ledger = self.inner.cell.state();
-        let stopped = ledger.jobs.values().filter(|job| job.stays_startable());
-        let manifests =
-            stopped.flat_map(|job| job.needed_images()).flat_map(|image| Pinned(image).manifests());
-        manifests.filter_map(|(_, manifest)| manifest.parse().ok()).collect()
     }
 
     /// Removes the unused images that remain in the list after `select` has filtered it.

@@ -83,7 +83,7 @@ impl Images {
     pub async fn make_room_for(&self, name: &Reference) -> Result<(), Refusal> {
         let Some(Payer { owner, limit_bytes }) = self.payer() else { return Ok(()) };
         if self.inner.store.accounts().used_bytes(&owner) > limit_bytes / 2 {
-            self.remove_leftovers(&owner, self.of_stopped_jobs()).await;
+            self.remove_leftovers(&owner).await;
         }
         let names = self.blocking(|store| store.list()).await?.names;
         let others = names.iter().filter(|named| named.reference != *name);
@@ -108,12 +108,12 @@ impl Images {
             format_bytes(limit_bytes),
             Some("node-images=SIZE"),
         );
-        self.remove_leftovers(&owner, BTreeSet::new()).await;
+        self.remove_leftovers(&owner).await;
         Err(Refusal::over_quota(refusal.message, "`covey image ls` lists the images"))
     }
 
-    /// Removes the unused images that `owner` pays for, but cannot remove by name. The `spared` images stay.
-    async fn remove_leftovers(&self, owner: &str, spared: BTreeSet<Digest>) {
+    /// Removes the unused images that `owner` pays for, but cannot remove by name.
+    async fn remove_leftovers(&self, owner: &str) {
         // Until the ledger arrives, we do not know which images the cell's jobs use.
         if self.inner.cell.state().cell.is_none() {
             return;
@@ -123,7 +123,6 @@ impl Images {
         let store = self.inner.store.clone();
         let owner = owner.to_owned();
         let select = move |all: &mut Vec<StoredImage>| {
-            all.retain(|image| !spared.contains(&image.digest));
             all.retain(|image| {
                 image.used_ms <= until && store.is_paid_by(&owner, &image.digest) && !was_named(&store, image)
             });

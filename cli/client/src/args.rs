@@ -384,7 +384,8 @@ pub(crate) enum Image {
     Ls,
     /// Remove unused images from all nodes
     ///
-    /// An image is in use while a job names it, a task runs from it, or it is being transferred. Nodes also
+    /// An image is in use while a running or stopped job names it, a task runs from it, or it is being
+    /// transferred. The images of each stack's current and previous release are in use too. Nodes also
     /// remove unused images automatically after seven days, and remove the least recently used ones when the
     /// disk is more than 85 % full (see `collect` in the agent's configuration). An image that was loaded
     /// from a file cannot be pulled again, so only --loaded or `covey image rm` removes it.

@@ -52,7 +52,7 @@ fn an_image_is_replicated_and_fetched() {
         if now.len() == 3 && !now.contains(lost) { Ok(()) } else { Err(format!("{now:?}")) }
     });
 
-    cell.covey("h1", &["stop", "web"]).unwrap();
+    cell.covey("h1", &["rm", "--force", "web"]).unwrap();
     cell.covey(&lacking[1], &["image", "rm", "web:1"]).unwrap();
     let left = cell.json("h1", &["image", "ls"]).unwrap();
     assert!(left["items"].as_array().unwrap().iter().all(|item| item["reference"] != "web:1"), "{left:#}");

@@ -89,6 +89,10 @@ fn a_job_stands_for_its_tasks() {
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success() && why.contains("the job root/hello uses it"), "{why}");
     node.stop_job("hello");
+    assert!(!node.covey(&["image", "rm", "hello:1"]).status.success(), "a stopped job keeps its image");
+    out(&["image", "prune", "--loaded"]);
+    assert!(out(&["image", "ls"]).contains("hello:1"));
+    out(&["rm", "hello"]);
     assert!(node.covey(&["image", "rm", "hello:1"]).status.success());
     // A file of this name is a job file.
     fs::write(node.dir.path().join("web"), job.replace("count = 2", "count = 0")).unwrap();

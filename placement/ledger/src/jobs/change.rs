@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use model::{
     error::Refusal,
     ids::{JobKey, Uid, Version},
+    image::has_same_images,
     job::document::{MAX_COUNT, set_count},
 };
 use schemars::JsonSchema;
@@ -51,7 +52,10 @@ impl Ledger {
                 }
                 if let Some(earlier) = self.jobs.get(key) {
                     record.chosen_ports.clone_from(&earlier.chosen_ports);
-                    if matches!(expect, Expect::Stopped { .. })
+                    if self.has_releases() {
+                        record.follow(at, earlier);
+                        record.queued &= !self.is_past_its_steps(key, &record);
+                    } else if matches!(expect, Expect::Stopped { .. })
                         && earlier.is_made_of(document, &record.images)
                     {
                         record.continue_history(earlier);
@@ -87,6 +91,15 @@ impl Ledger {
                 Ok(answer)
             }
         }
+    }
+
+    /// Whether the job's version has run before, and all jobs in its `after` have finished. A step that has failed since
+    /// then must not keep that version from starting again.
+    fn is_past_its_steps(&self, key: &JobKey, record: &JobRecord) -> bool {
+        let has_finished =
+            |name: &str| self.jobs.get(&key.sibling(name)).is_some_and(|step| step.is_finished());
+        record.version_record(record.version).is_some_and(|known| known.passed)
+            && record.stored().after().all(has_finished)
     }
 
     /// Stops the job, or one index until it is restarted or the job is changed. Does nothing if it has ended.
@@ -362,22 +375,53 @@ impl JobRecord {
         record
     }
 
+    /// Continues the history of the ended job that this new record replaces. A changed definition gets the next version.
+    fn follow(&mut self, at: &Context<'_>, ended: &JobRecord) {
+        // A rollback must not change the kind. Batch jobs outside of stacks may run very often, and their earlier
+        // versions would fill the owner's share of the ledger.
+        let keeps_versions = ended.summary.is_none()
+            && ended.stored().kind() == self.stored().kind()
+            && ended.stored().is_gang() == self.stored().is_gang()
+            && (ended.stopped || ended.stored().has_stack());
+        let is_same = ended.is_made_of(&self.document, &self.images)
+            || ended.summary.is_none()
+                && has_same_images(&ended.images, &self.images)
+                && self.document.is_same_version(&ended.document);
+        if keeps_versions {
+            self.continue_history(ended);
+            if !is_same {
+                self.update = None;
+                self.change(at, self.document.clone(), self.images.clone());
+            }
+            return;
+        }
+        let version = if is_same { ended.version } else { ended.next_version(at) };
+        self.version = version;
+        self.versions.iter_mut().for_each(|only| only.version = version);
+    }
+
     /// Takes over the versions and the pinned count of the stopped job that this record starts again.
     fn continue_history(&mut self, stopped: &JobRecord) {
         self.version = stopped.version;
-        self.current_count = stopped.current_count.filter(|current| current.pinned);
+        self.ready_version = stopped.ready_version;
+        self.current_count =
+            stopped.current_count.filter(|current| current.pinned && self.count_range().is_some());
         self.versions.clone_from(&stopped.versions);
         // A completed update names the target of a rollback. Any other update describes tasks that no longer exist.
         let completed = stopped.update.clone().filter(|update| update.state == UpdateState::Done);
         self.update = completed.map(|update| Update { group: 0, retried: BTreeMap::new(), ..update });
     }
 
-    /// Adds a new version, identified by the cell generation and the next number (PROTOCOL generations).
-    pub fn change(&mut self, at: &Context<'_>, document: CurrentDocument, images: BTreeMap<String, String>) {
+    /// A version is identified by the cell generation and the next number (PROTOCOL generations).
+    fn next_version(&self, at: &Context<'_>) -> Version {
         // After a rollback, the current version is not the newest.
         let newest = self.versions.last().map_or(0, |newest| newest.version.number);
-        let number = self.version.number.max(newest).saturating_add(1);
-        self.version = Version { cell: at.cell, number };
+        Version { cell: at.cell, number: self.version.number.max(newest).saturating_add(1) }
+    }
+
+    /// Adds a new version.
+    pub fn change(&mut self, at: &Context<'_>, document: CurrentDocument, images: BTreeMap<String, String>) {
+        self.version = self.next_version(at);
         self.changed_ms = at.ms;
         self.versions.reserve_exact(1);
         self.versions.push(VersionRecord {
@@ -437,7 +481,7 @@ pub enum Expect {
         #[serde(default, skip_serializing_if = "model::is_default")]
         revision: u64,
     },
-    /// The job has this uid and is stopped. If it is submitted unchanged, it keeps its versions.
+    /// The job has this uid and is stopped.
     Stopped { uid: Uid },
 }
 

@@ -46,7 +46,8 @@ pub(super) fn apply(before: Option<Job>, request: Request) -> (Option<Job>, Answ
             (before, Answer::Conflict)
         }
         (Request::Submit { mark, count, .. }, None | Some(Job { stopped: true, .. })) => {
-            done(Job { mark, count, version: 1, revision: 1, stopped: false })
+            let version = before.map_or(1, |job| job.version + u64::from(mark != job.mark));
+            done(Job { mark, count, version, revision: 1, stopped: false })
         }
         (Request::Submit { mark, count, read: Some(_) }, Some(job)) => {
             done(Job { mark, count, version: job.version + 1, revision: job.revision + 1, ..job })
