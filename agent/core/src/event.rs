@@ -246,8 +246,10 @@ pub enum RunEvent {
     Throttled(String),
     /// Storage that the container uses does not respond, as the text explains. `None` means that it responds again.
     Stalled(Option<String>),
-    /// The `post_start` hook at this position has failed, counting from 0. The container keeps running.
-    PostStartFailed { position: usize },
+    /// All `post_start` hooks have succeeded.
+    PostStartSucceeded,
+    /// The `post_start` hook at this position has failed, counting from 0. It has no exit code if it has timed out.
+    PostStartFailed { position: usize, code: Option<u8> },
     /// The result of a health check. Repeated successes may be omitted.
     Health { check: Check, ok: bool, text: String, symptom: Option<SymptomKind> },
     /// The command of a health check was killed at its timeout, which counts as a failure.
@@ -315,6 +317,8 @@ pub enum FoundRun {
         started_at_ms: u64,
         /// How long the container has been running, by the monotonic clock.
         ran_ms: u64,
+        /// The container has `post_start` hooks, and all of them have succeeded.
+        hooks_succeeded: bool,
     },
     /// Shim and container are alive, and its init processes still run: a `Started` or `Exited` will follow.
     Initializing {

@@ -208,6 +208,8 @@ impl Runner {
                     pid,
                     started_at_ms: clock::from_kernel_ms(state.started_at_ms),
                     ran_ms,
+                    hooks_succeeded: supervisor::post_start_outcome(&state.init)
+                        == Some(supervisor::PostStartOutcome::Succeeded),
                 })
             }
             // No shim has ever locked the bundle: nothing was started.

@@ -10,38 +10,49 @@ use std::time::{Duration, Instant};
 use nix::sys::prctl;
 use serde::{Deserialize, Serialize};
 
-use super::{NamedProcess, log, signal, spawn};
+use super::{MAIN_STARTED_PREFIX, NamedProcess, log, signal, spawn};
 use crate::bundle::exit_status::ExitStatus;
 
 /// Precedes the [`PostStartOutcome`] in the supervisor's process name.
 pub(super) const OUTCOME_SEPARATOR: char = ':';
+/// The exit code with which shells report a command that they cannot find.
+const CANNOT_START_CODE: u8 = 127;
 
 /// How the `post_start` hooks have ended. The supervisor appends it to its process name, where an agent finds it
-/// even after a restart. It takes a single character, because a process name has at most 15 bytes.
+/// even after a restart. A process name has at most 15 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PostStartOutcome {
     Succeeded,
-    /// The hook at this position failed, counting from 0.
     Failed {
+        /// The position of the hook, counting from 0.
         position: usize,
+        /// The exit code as shells report it, or `None` if the hook was killed at its timeout.
+        code: Option<u8>,
     },
 }
 
 impl PostStartOutcome {
     pub(super) fn from_name(name: &str) -> Option<PostStartOutcome> {
-        match name.split_once(OUTCOME_SEPARATOR)?.1 {
-            "-" => Some(PostStartOutcome::Succeeded),
-            digit => Some(PostStartOutcome::Failed { position: usize::from_str_radix(digit, 16).ok()? }),
-        }
+        // The supervisor of covey 2.0.0 writes a failure without `=`. Its container has served since, so the failure
+        // is ignored.
+        let outcome = name.split_once(OUTCOME_SEPARATOR)?.1;
+        let Some((position, code)) = outcome.split_once('=') else {
+            return Some(PostStartOutcome::Succeeded);
+        };
+        Some(PostStartOutcome::Failed { position: position.parse().ok()?, code: code.parse().ok() })
     }
 
     fn publish(self) {
         let Ok(name) = prctl::get_name() else { return };
-        let outcome = match self {
-            PostStartOutcome::Succeeded => "-".to_string(),
-            PostStartOutcome::Failed { position } => format!("{position:x}"),
+        let name = match self {
+            PostStartOutcome::Succeeded => format!("{}{OUTCOME_SEPARATOR}-", name.to_string_lossy()),
+            // The agent ends this run, so the supervisor's age can make room for the code.
+            PostStartOutcome::Failed { position, code } => {
+                let code = code.map(|code| code.to_string()).unwrap_or_default();
+                format!("{MAIN_STARTED_PREFIX}0{OUTCOME_SEPARATOR}{position}={code}")
+            }
         };
-        if let Ok(name) = CString::new(format!("{}{OUTCOME_SEPARATOR}{outcome}", name.to_string_lossy())) {
+        if let Ok(name) = CString::new(name) {
             // This cannot fail for a valid C string.
             let _ = prctl::set_name(&name);
         }
@@ -139,7 +150,7 @@ impl HookRunner {
     pub(super) fn child_ended(&mut self, pid: i32, status: ExitStatus) {
         let Some(hook) = self.running.take_if(|hook| hook.pid == pid) else { return };
         if !status.is_success() {
-            self.fail(&hook.name, &status.to_string());
+            self.fail(&hook.name, &status.to_string(), Some(status.shell_code()));
         }
         self.start_next();
     }
@@ -148,7 +159,7 @@ impl HookRunner {
     pub(super) fn cancel(&mut self, reason: &str) {
         if let Some(hook) = self.running.take() {
             signal(-hook.pid, libc::SIGKILL);
-            self.fail(&hook.name, &format!("was killed because {reason}"));
+            self.fail(&hook.name, &format!("was killed because {reason}"), None);
         }
     }
 
@@ -160,7 +171,7 @@ impl HookRunner {
             });
             match started {
                 Ok(pid) => self.running = Some(RunningHook { name: hook.name, pid }),
-                Err(why) => self.fail(&hook.name, &why.to_string()),
+                Err(why) => self.fail(&hook.name, &why.to_string(), Some(CANNOT_START_CODE)),
             }
         }
         if self.running.is_none() {
@@ -176,7 +187,7 @@ impl HookRunner {
     }
 
     /// Logs a failure, and skips the remaining hooks of the phase because they may depend on the failed one.
-    fn fail(&mut self, name: &str, how: &str) {
+    fn fail(&mut self, name: &str, how: &str, code: Option<u8>) {
         let kind = match self.phase {
             Phase::PostStart => "post_start",
             Phase::PreStop => "pre_stop",
@@ -185,7 +196,7 @@ impl HookRunner {
         log(&format!("{kind} hook {name} {how}{skipped}"));
         if self.phase == Phase::PostStart {
             let position = self.hooks.post_start.processes.len().saturating_sub(self.waiting.len() + 1);
-            self.outcome = PostStartOutcome::Failed { position };
+            self.outcome = PostStartOutcome::Failed { position, code };
         }
         self.waiting.clear();
     }
@@ -195,5 +206,24 @@ impl HookRunner {
             Phase::PostStart => self.hooks.post_start.timeout_ms,
             Phase::PreStop => self.hooks.pre_stop.timeout_ms,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_outcome_is_read_from_the_process_name() {
+        let failed = |position, code| Some(PostStartOutcome::Failed { position, code });
+        assert_eq!(PostStartOutcome::from_name("12"), None);
+        assert_eq!(PostStartOutcome::from_name("12:-"), Some(PostStartOutcome::Succeeded));
+        assert_eq!(PostStartOutcome::from_name("0:15=127"), failed(15, Some(127)));
+        assert_eq!(PostStartOutcome::from_name("0:1="), failed(1, None));
+        assert_eq!(
+            PostStartOutcome::from_name("12:f"),
+            Some(PostStartOutcome::Succeeded),
+            "from covey 2.0.0"
+        );
     }
 }

@@ -105,7 +105,7 @@ impl Task {
     /// Returns whether the task can serve requests. A stopping task never can. A task without checks is ready
     /// once its ports accept connections.
     pub(crate) fn ready(&self) -> bool {
-        if self.state_of_run() != State::Running {
+        if self.state_of_run() != State::Running || self.awaits_hooks() {
             return false;
         }
         match self.record.spec.is_checked() {
@@ -232,6 +232,19 @@ impl NodeCore {
         self.set_failure(copy, &reason, Some(symptom));
         self.store_check_results(copy);
         self.record_event(copy, "unhealthy", text);
+        self.end_and_restart(copy, Cause::Unhealthy, &reason);
+    }
+
+    /// Restarts a run whose `post_start` hook has failed. That counts as a failure, like a failed liveness check.
+    pub(crate) fn on_hook_failed(&mut self, copy: CopyId, position: usize, code: Option<u8>) {
+        let Some(task) = self.tasks.get(&copy).filter(|task| task.goal == Goal::Run) else { return };
+        let name = task.hook_names().nth(position).unwrap_or_default();
+        let reason = match code {
+            Some(code) => format!("its post_start hook {name} exited with code {code}"),
+            None => format!("its post_start hook {name} timed out"),
+        };
+        self.set_failure(copy, &reason, Some(Symptom::new(SymptomKind::Crash, &reason)));
+        self.record_event(copy, "unhealthy", reason.clone());
         self.end_and_restart(copy, Cause::Unhealthy, &reason);
     }
 

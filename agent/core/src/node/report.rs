@@ -250,17 +250,17 @@ impl Task {
     pub(crate) fn report(&self) -> Report {
         let record = &self.record;
         let stalled = self.running_container().and(self.run.as_ref()).and_then(|run| run.stalled.clone());
-        let reason = match (record.reason.clone(), self.hook_failure()) {
-            (Some(reason), Some(hook)) => Some(format!("{reason}; {hook}")),
-            (reason, hook) => reason.or(hook),
+        let hooks = self.awaits_hooks().then(|| {
+            let names: Vec<&str> = self.hook_names().collect();
+            format!("running post_start hooks: {}", names.join(", "))
+        });
+        let reason = match (record.reason.clone(), hooks) {
+            (Some(reason), Some(hooks)) => Some(format!("{reason}; {hooks}")),
+            (reason, hooks) => reason.or(hooks),
         };
-        let mut symptom = record.symptom.clone().filter(|_| self.write_error.is_none() && stalled.is_none());
-        if let Some(symptom) = &mut symptom
-            && let Some(hook) = self.hook_failure()
-        {
-            symptom.cause.push_str(&format!("; {hook}"));
-        }
-        let is_settling = self.state == State::Running && self.settles_at().is_some();
+        let symptom = record.symptom.clone().filter(|_| self.write_error.is_none() && stalled.is_none());
+        let is_settling =
+            self.state == State::Running && (self.settles_at().is_some() || self.awaits_hooks());
         let report = Report {
             key: record.key,
             job: record.spec.job.clone(),

@@ -87,7 +87,8 @@ impl NodeCore {
         let initializing = matches!(found, FoundRun::Initializing { .. });
         let has_opened = task.record.awaited_run.is_none_or(|awaited| awaited > task.record.run);
         let listening = has_opened && matches!(found, FoundRun::Running { .. });
-        task.run = Some(Run { initializing, listening, ..Run::new(task.record.run, stage) });
+        let hooks_succeeded = matches!(found, FoundRun::Running { hooks_succeeded: true, .. });
+        task.run = Some(Run { initializing, listening, hooks_succeeded, ..Run::new(task.record.run, stage) });
         task.resume_sleep(now.mono_ms);
         task.state = task.state_now();
         match found {

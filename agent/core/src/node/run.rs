@@ -94,9 +94,12 @@ impl NodeCore {
                 run.stalled = why;
                 self.dirty.insert(copy.key);
             }
-            (RunEvent::PostStartFailed { position }, Stage::Running { .. }) => {
-                run.failed_hook = Some(position);
+            (RunEvent::PostStartSucceeded, Stage::Running { .. }) => {
+                run.hooks_succeeded = true;
                 self.dirty.insert(copy.key);
+            }
+            (RunEvent::PostStartFailed { position, code }, Stage::Running { .. }) => {
+                self.on_hook_failed(copy, position, code);
             }
             (RunEvent::Removed, Stage::Ended { .. }) => {
                 task.run = None;

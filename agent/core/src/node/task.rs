@@ -200,8 +200,8 @@ pub(crate) struct Run {
     pub(crate) initializing: bool,
     /// Tells users which storage of the run does not respond.
     pub(crate) stalled: Option<String>,
-    /// The position of the `post_start` hook that has failed.
-    pub(crate) failed_hook: Option<usize>,
+    /// Matters only if the task has `post_start` hooks.
+    pub(crate) hooks_succeeded: bool,
     /// The run has lasted for the task's `settle` time. Used only for tasks without health checks.
     pub(crate) settled: bool,
     /// The monotonic time since which the run has been continuously ready.
@@ -379,12 +379,17 @@ impl Task {
         format!("running init processes: {}", names.join(", "))
     }
 
-    /// Tells users which `post_start` hook of the running container has failed.
-    pub(crate) fn hook_failure(&self) -> Option<String> {
-        let position = self.run.as_ref()?.failed_hook.filter(|_| self.state == State::Running)?;
-        let processes = &self.record.spec.container.processes;
-        let hook = processes.iter().filter(|p| p.kind == ProcessKind::PostStart).nth(position)?;
-        Some(format!("its post_start hook {} failed (`covey logs` shows why)", hook.name))
+    /// The names of the `post_start` hooks, in the order in which they run.
+    pub(crate) fn hook_names(&self) -> impl Iterator<Item = &str> {
+        let hooks = self.record.spec.container.processes.iter().filter(|p| p.kind == ProcessKind::PostStart);
+        hooks.map(|hook| hook.name.as_str())
+    }
+
+    /// Whether the task runs, but its `post_start` hooks have not succeeded yet. It is then neither ready nor settled.
+    pub(crate) fn awaits_hooks(&self) -> bool {
+        self.state_of_run() == State::Running
+            && self.run.as_ref().is_some_and(|run| !run.hooks_succeeded)
+            && self.hook_names().next().is_some()
     }
 
     /// Returns whether the task counts in the node's allocations (PROTOCOL held-until-gone). It does until

@@ -36,7 +36,7 @@ use crate::node::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 113;
+const SCRIPTS: usize = 115;
 
 #[test]
 fn scripts() {
@@ -248,7 +248,13 @@ impl Stage {
                     "running" => {
                         let ran_ms = state.get(2).map_or(0, |ms| ms.parse().unwrap());
                         let started_at_ms = self.now.wall_ms - ran_ms;
-                        FoundRun::Running { pid: state[1].parse().unwrap(), started_at_ms, ran_ms }
+                        let hooks_succeeded = state.get(3) == Some(&"hooked");
+                        FoundRun::Running {
+                            pid: state[1].parse().unwrap(),
+                            started_at_ms,
+                            ran_ms,
+                            hooks_succeeded,
+                        }
                     }
                     "initializing" => FoundRun::Initializing { pid: state[1].parse().unwrap() },
                     "starting" => FoundRun::Starting,
@@ -397,6 +403,8 @@ impl Stage {
             }
             "removed" => RunEvent::Removed,
             "listening" => RunEvent::Listening,
+            "hooked" => RunEvent::PostStartSucceeded,
+            "hook-failed" => RunEvent::PostStartFailed { position: 0, code: words[2].parse().ok() },
             "withdrawn" => RunEvent::Withdrawn,
             // `healthy RUN [ready]`
             "healthy" => {

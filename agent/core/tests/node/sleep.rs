@@ -154,7 +154,8 @@ impl Node {
     }
 
     fn restart_agent(&mut self, is_running: bool) {
-        let running = FoundRun::Running { pid: 42, started_at_ms: self.now.wall_ms, ran_ms: 0 };
+        let running =
+            FoundRun::Running { pid: 42, started_at_ms: self.now.wall_ms, ran_ms: 0, hooks_succeeded: false };
         let found = BTreeMap::from_iter(is_running.then_some((self.run, running)));
         let config = NodeConfig { after_boot: !is_running, ..sleepy_config() };
         let (core, actions) = NodeCore::restore(config, Vec::from_iter(self.record.clone()), found, self.now);

@@ -92,9 +92,9 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
                 spec.gate = Some(Gate { endpoint, metric, of: None, above, percent: false, for_ms });
             }
             Some(("watch", ms)) => spec.watch_ms = ms.parse().unwrap(),
-            Some(("init", name)) => {
+            Some((option @ ("init" | "hook"), name)) => {
                 let name = name.into();
-                let kind = ProcessKind::Init;
+                let kind = if option == "init" { ProcessKind::Init } else { ProcessKind::PostStart };
                 let command = vec!["/prepare".into()];
                 spec.container.processes.push(Process {
                     name,

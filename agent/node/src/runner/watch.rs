@@ -191,7 +191,7 @@ impl Watched {
         if bundle.config().is_ok_and(|config| config.post_start_hooks)
             && let Ok(Some(state)) = bundle.state()
         {
-            tokio::spawn(report_failed_hook(self.node.clone(), self.run, state.init));
+            tokio::spawn(report_hooks(self.node.clone(), self.run, state.init));
         }
     }
 
@@ -292,17 +292,18 @@ pub(super) async fn main_begins(node: NodeHandle, run: RunId, init: Process) {
     }
 }
 
-/// Reports a failed `post_start` hook. Returns when the hooks or the container have ended.
-async fn report_failed_hook(node: NodeHandle, run: RunId, init: Process) {
+/// Reports how the `post_start` hooks have ended. Returns when the hooks or the container have ended.
+async fn report_hooks(node: NodeHandle, run: RunId, init: Process) {
     while init.exists() {
-        match supervisor::post_start_outcome(&init) {
-            None => tokio::time::sleep(HOOK_CHECK_INTERVAL).await,
-            Some(PostStartOutcome::Succeeded) => return,
-            Some(PostStartOutcome::Failed { position }) => {
-                node.tell(Event::Run { run, event: RunEvent::PostStartFailed { position } });
-                return;
-            }
+        if let Some(outcome) = supervisor::post_start_outcome(&init) {
+            let event = match outcome {
+                PostStartOutcome::Succeeded => RunEvent::PostStartSucceeded,
+                PostStartOutcome::Failed { position, code } => RunEvent::PostStartFailed { position, code },
+            };
+            node.tell(Event::Run { run, event });
+            return;
         }
+        tokio::time::sleep(HOOK_CHECK_INTERVAL).await;
     }
 }
 

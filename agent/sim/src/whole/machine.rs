@@ -198,7 +198,7 @@ impl Machine {
                 Stage::Unstarted => FoundRun::NeverStarted,
                 Stage::Running { since_ms } => {
                     let ran_ms = self.now().wall_ms.saturating_sub(*since_ms);
-                    FoundRun::Running { pid: 100, started_at_ms: *since_ms, ran_ms }
+                    FoundRun::Running { pid: 100, started_at_ms: *since_ms, ran_ms, hooks_succeeded: false }
                 }
                 Stage::Ended(ended) => FoundRun::Ended(ended.clone()),
             };

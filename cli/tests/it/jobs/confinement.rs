@@ -91,10 +91,6 @@ name = 'use'
 kind = 'post_start'
 command = ['/busybox', 'sh', '-c', '/busybox touch /data/file && /busybox stat -c owner=%u /data/file']
 [[task.process]]
-name = 'broken'
-kind = 'post_start'
-command = ['/busybox', 'false']
-[[task.process]]
 name = 'drain'
 kind = 'pre_stop'
 user = '7'
@@ -119,11 +115,25 @@ fn hooks_run_as_their_own_users_and_the_program_gains_nothing() {
     }
     let said = text(&node.covey(&["exec", "hooks/0", "--", "/busybox", "id"]));
     assert!(said.contains("uid=1000"), "{said}");
-    until("`why` names the failed hook", || {
-        text(&node.covey(&["why", "hooks"])).contains("post_start hook broken failed")
-    });
     node.stop_job("hooks");
     log_with(&node, "hooks/0", "drained by 7 signalled");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_hook_that_fails_after_the_settle_time_fails_the_rollout() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let file = node.dir.path().join("hooks.toml");
+    let broken = "[[task.process]]\nname = 'broken'\nkind = 'post_start'\n\
+        command = ['/busybox', 'sh', '-c', '/busybox sleep 1; exit 3']\n";
+    std::fs::write(&file, format!("{HOOKS_JOB}{broken}")).unwrap();
+    let output = node.covey(&["run", file.to_str().unwrap(), "--wait"]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("post_start hook broken exited with code 3"), "{said}");
+    until("`why` names the failed hook", || {
+        text(&node.covey(&["why", "hooks"])).contains("post_start hook broken exited with code 3")
+    });
 }
 
 /// Responds to each query with the address 192.0.2.99.

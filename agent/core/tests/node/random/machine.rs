@@ -166,7 +166,7 @@ impl World {
                 Stage::Initializing { pid } => FoundRun::Initializing { pid: *pid },
                 Stage::Running { pid, since_ms } => {
                     let ran_ms = self.now.wall_ms.saturating_sub(*since_ms);
-                    FoundRun::Running { pid: *pid, started_at_ms: *since_ms, ran_ms }
+                    FoundRun::Running { pid: *pid, started_at_ms: *since_ms, ran_ms, hooks_succeeded: false }
                 }
                 Stage::Ended(ended) => FoundRun::Ended(ended.clone()),
             };

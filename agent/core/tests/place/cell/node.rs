@@ -306,7 +306,7 @@ impl Node {
                 Stage::Starting => FoundRun::Starting,
                 Stage::Running { since_ms } => {
                     let ran_ms = now.wall_ms.saturating_sub(*since_ms);
-                    FoundRun::Running { pid: 100, started_at_ms: *since_ms, ran_ms }
+                    FoundRun::Running { pid: 100, started_at_ms: *since_ms, ran_ms, hooks_succeeded: false }
                 }
                 Stage::Ended(ended) => FoundRun::Ended(ended.clone()),
             };
