@@ -142,8 +142,8 @@ mod tests {
         assert!(!fits(&[unanswered(CHANGE, 2), read(V2, 3..4), read(V1, 8..9)]));
         let stopped_twice = [
             unanswered(Request::Stop, 2),
-            done(Request::Submit { mark: 3, count: 1, read: None }, 3..4, 1),
-            read(Job { mark: 3, stopped: true, ..V1 }, 8..9),
+            done(Request::Submit { mark: 3, count: 1, read: None }, 3..4, 2),
+            read(Job { mark: 3, version: 2, stopped: true, ..V1 }, 8..9),
         ];
         assert!(!fits(&stopped_twice));
         assert!(fits(&[&stopped_twice[..], &[unanswered(Request::Stop, 2)]].concat()));
