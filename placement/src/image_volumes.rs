@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger::Ledger;
+use ledger::{Ledger, Origin};
 use model::{
     error::Refusal,
     ids::JobKey,
     job::{
         Job,
-        document::image_volumes::{self, ImageVolume, Known, Storage, is_added, mounted},
+        document::image_volumes::{self, ImageVolume, Known, Storage, is_added, mounted, normalize},
     },
 };
 use serde_json::Value;
@@ -45,10 +45,10 @@ impl SubmittedJob<'_> {
         document: &mut Value,
         declared: BTreeMap<String, Vec<String>>,
     ) -> Result<Vec<String>, Refusal> {
-        let earlier = self.earlier(self.key).or_else(|| self.before_rename());
+        let mut notes = Vec::new();
+        let earlier = self.earlier(self.key).or_else(|| self.predecessor(&declared, &mut notes));
         let mut added = earlier.as_ref().map(|earlier| earlier.volumes.clone()).unwrap_or_default();
         added.retain(|_, name| is_added(name));
-        let mut notes = Vec::new();
         for volume in image_volumes::add(document, self.job, &Known { declared, earlier: added }) {
             notes.extend(self.review(&volume, earlier.as_ref())?);
         }
@@ -88,8 +88,9 @@ impl SubmittedJob<'_> {
         if container.stack.is_none() || self.ledger.volumes.of_job(&named).next().is_some() {
             return named;
         }
-        let handed_over = self.ledger.volumes.of_owner(&self.key.owner).find(|(_, record)| {
-            record.stack == container.stack
+        let handed_over = self.ledger.volumes.of_owner(&self.key.owner).find(|(key, record)| {
+            key.index == 0
+                && record.stack == container.stack
                 && container.stack_volumes().any(|name| record.copy.names.contains(name))
         });
         handed_over.map_or(named, |(key, _)| key.job.clone())
@@ -104,18 +105,36 @@ impl SubmittedJob<'_> {
         Some(Earlier { name: job.name.clone(), has_ended: record.is_ended(), holder, volumes })
     }
 
-    /// A new service of a stack counts as renamed if a service with the same image has just disappeared from the file.
-    fn before_rename(&self) -> Option<Earlier> {
-        let stack = self.job.task.container.stack.as_ref()?;
-        let dropped = self.ledger.jobs_of(&self.key.owner).filter(|(key, record)| {
-            record.stored().stack() == Some(stack.as_str())
-                && !self.together.contains(&key.name)
-                && record.stored().image().map(repository) == Some(repository(&self.job.task.image))
-        });
-        dropped.filter_map(|(key, _)| self.earlier(key)).find_map(|mut earlier| {
+    /// Finds the job of the stack that a new job replaces, and that has data at a path which the new job's image declares.
+    /// Adds a note about such data if it is not certain that its job is being replaced.
+    fn predecessor(
+        &self,
+        declared: &BTreeMap<String, Vec<String>>,
+        notes: &mut Vec<String>,
+    ) -> Option<Earlier> {
+        let stack = self.job.task.container.stack.as_deref()?;
+        let paths: BTreeSet<String> = declared.values().flatten().filter_map(|it| normalize(it)).collect();
+        for (key, record) in self.ledger.jobs_of(&self.key.owner) {
+            if record.stored().stack() != Some(stack) || self.together.contains(&key.name) {
+                continue;
+            }
+            let Some(mut earlier) = self.earlier(key) else { continue };
             earlier.volumes.retain(|_, name| is_added(name));
-            (!earlier.volumes.is_empty()).then_some(earlier)
-        })
+            let Some(path) = earlier.volumes.keys().find(|path| paths.contains(*path)) else { continue };
+            // A Compose file is submitted as a whole, so this job is in the stack's last release but not in the new one.
+            let is_dropped =
+                record.released_with().is_some() && record.origin().is_some_and(Origin::is_compose);
+            if is_dropped || earlier.holder == self.holder() {
+                return Some(earlier);
+            }
+            let old = &key.name;
+            let new = &self.key.name;
+            notes.push(format!(
+                "{new} starts without the data that {old} has in {path}; if you have renamed the service, \
+                 `covey volume rename` moves its data"
+            ));
+        }
+        None
     }
 
     /// Checks that the job will reach the volume in which `earlier` keeps the data of the same path.
@@ -207,10 +226,4 @@ fn hidden_data(holder: &JobKey, path: &str, name: &str) -> Refusal {
         "mount the volume `{name}` at that path; to start empty, run `covey volume start-empty {job}/0` while the job is stopped"
     );
     Refusal::invalid(message).with_hint(&hint)
-}
-
-/// An image's name without its tag and digest.
-fn repository(image: &str) -> &str {
-    let name = image.split('@').next().unwrap_or(image);
-    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(repository, _)| repository)
 }

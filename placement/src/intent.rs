@@ -1,6 +1,7 @@
 //! The desired state, read from the ledger. The placer compares it with the nodes' reports.
 
 mod mirrors;
+mod replicas;
 mod stacks;
 pub(crate) mod variants;
 
@@ -78,6 +79,8 @@ pub struct DesiredJob {
     /// The target ports of `publish` and `domain`, each paired with the port that the old version uses
     /// instead.
     pub moved_ports: Vec<(u16, u16)>,
+    /// The indexes that have their own volumes, while the other replicas share those of index 0. Empty if none may share.
+    unshared: BTreeSet<u32>,
 }
 
 /// The version that an update in progress can roll back to.
@@ -119,6 +122,9 @@ impl Intent {
         let jobs = ledger.jobs.iter().map(read).collect();
         let mut intent = Intent::from_jobs(0, 0, jobs);
         intent.read_cell(ledger);
+        for key in ledger.jobs.keys() {
+            intent.update_sharing(key);
+        }
         intent.mirrors = Arc::new(MirrorIndex::new(&intent));
         intent
     }
@@ -144,10 +150,18 @@ impl Intent {
         let jobs: Vec<_> = changes.iter().filter_map(read).collect();
         changes.iter().for_each(|(key, ..)| drop(self.remove(key)));
         jobs.into_iter().for_each(|job| self.insert(job));
-        if ledger.volumes.differs_from(&before.volumes) || !changes.is_empty() && !self.mirrors.is_empty() {
+        let mut changed: BTreeSet<JobKey> = changes.iter().map(|(key, ..)| JobKey::clone(key)).collect();
+        let have_volumes_changed = ledger.volumes.differs_from(&before.volumes);
+        let sharing = self.jobs.values().filter(|wanted| !wanted.unshared.is_empty());
+        let mut affected = changed.clone();
+        if have_volumes_changed {
+            affected.extend(sharing.map(|wanted| wanted.key.clone()));
+        }
+        changed.extend(affected.into_iter().filter(|key| self.update_sharing(key)));
+        if have_volumes_changed || !changes.is_empty() && !self.mirrors.is_empty() {
             self.mirrors = Arc::new(MirrorIndex::new(self));
         }
-        changes.into_iter().map(|(key, ..)| key.clone()).collect()
+        changed.into_iter().collect()
     }
 
     fn read_job(&self, key: &JobKey, record: &Arc<JobRecord>) -> Arc<DesiredJob> {
@@ -237,8 +251,19 @@ impl DesiredJob {
 
     /// Creates a job without information about its other versions.
     fn new(key: JobKey, record: Arc<JobRecord>, job: Result<Arc<Job>, DocumentError>) -> DesiredJob {
-        let (changes, settled, newest, next_run_ms, moved_ports) = Default::default();
-        DesiredJob { key, record, job, changes, settled, newest, passed: true, next_run_ms, moved_ports }
+        let (changes, settled, newest, next_run_ms, moved_ports, unshared) = Default::default();
+        DesiredJob {
+            key,
+            record,
+            job,
+            changes,
+            settled,
+            newest,
+            passed: true,
+            next_run_ms,
+            moved_ports,
+            unshared,
+        }
     }
 
     /// Creates a job for simulations, using the image's name as its digest.

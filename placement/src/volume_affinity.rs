@@ -185,10 +185,9 @@ impl<'a> KnownVolumes<'a> {
     fn held_by_other_service(&self, container: &Container, own: Option<&VolumeCopy>) -> Option<Obstacle> {
         container.stack_of_volumes()?;
         let is_new = |name: &&str| own.is_none_or(|own| !own.names.contains(*name));
-        let mut others = self
-            .records
-            .of_owner(&self.key.job.owner)
-            .filter(|(key, record)| key.job != self.key.job && record.stack == container.stack);
+        let mut others = self.records.of_owner(&self.key.job.owner).filter(|(key, record)| {
+            key.job != self.key.job && key.index == self.key.index && record.stack == container.stack
+        });
         others.find_map(|(holder, record)| {
             let name =
                 container.stack_volumes().filter(is_new).find(|name| record.copy.names.contains(*name))?;

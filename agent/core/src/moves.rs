@@ -111,7 +111,7 @@ pub fn tasks(ledger: &Ledger, volume_key: &VolumeKey) -> Vec<Task> {
         let Ok(job) = record.job() else { continue };
         let mounts = |index: &u32| {
             let container = &job.template(*index).container;
-            container.kept_volumes().next().is_some() && container.volume_key(key, *index) == *volume_key
+            container.kept_volumes().next().is_some() && ledger.volumes_mounted_by(key, *index) == *volume_key
         };
         let task = |index| Task { key: key.clone(), index, record: record.clone(), job: job.clone() };
         tasks.extend(record.desired_indexes().filter(mounts).map(task));

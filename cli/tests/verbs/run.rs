@@ -204,9 +204,9 @@ fn stop_restart_and_scale_report_what_they_do() {
         Call::from(calls::Stop { job: job(), index: Some(1), prune: false }),
         Call::from(calls::Stop { job: alice, index: None, prune: false }),
         Call::from(calls::Restart { job: job(), index: None }),
-        Call::from(calls::Scale { job: job(), count: 1, read: None }),
+        Call::from(calls::Scale { job: job(), count: 1, read: None, shared_writes: false }),
         Call::from(calls::ShowJob { job: job() }),
-        Call::from(calls::Scale { job: job(), count: 5, read: None }),
+        Call::from(calls::Scale { job: job(), count: 5, read: None, shared_writes: false }),
     ];
     assert_eq!(fake.calls(), wanted);
 }
@@ -228,7 +228,7 @@ fn scale_pins_an_autoscaled_service_and_auto_unpins_it() {
     let job = |name: &str| JobName { owner: None, name: name.into() };
     let wanted = [
         Call::from(calls::ShowJob { job: job("web") }),
-        Call::from(calls::Scale { job: job("web"), count: 4, read: None }),
+        Call::from(calls::Scale { job: job("web"), count: 4, read: None, shared_writes: false }),
         Call::from(calls::UnpinCount { job: job("web"), read: None }),
         Call::from(calls::UnpinCount { job: job("api"), read: None }),
     ];

@@ -122,7 +122,7 @@ fn about_tasks() -> Vec<Call> {
         Call::from(calls::Trigger { job: name() }),
         Call::from(calls::Start { job: name(), index: 0 }),
         Call::from(calls::StartAll { names: vec!["web".into()], owner: None }),
-        Call::from(calls::Scale { job: name(), count: 3, read: None }),
+        Call::from(calls::Scale { job: name(), count: 3, read: None, shared_writes: false }),
         Call::from(calls::UnpinCount { job: name(), read: None }),
         Call::from(calls::Watch { job: name() }),
         Call::from(calls::ListEndpoints { job: Some(name()), follow: true }),

@@ -377,6 +377,19 @@ fn mounts(job: &Job, volume: &str) -> bool {
     job.document["task"]["volumes"].as_array().into_iter().flatten().any(|mount| mount["name"] == volume)
 }
 
+/// Whether a service has a volume with `per_task`. A task keeps all its volumes in one place, so it then cannot share any.
+fn has_volumes_per_task(service: &Service<'_>, is_alone: bool) -> Result<bool> {
+    let volumes = service.job.document["task"]["volumes"].as_array().map_or(&[][..], Vec::as_slice);
+    let Some(own) = volumes.iter().find(|volume| volume["per_task"] == true) else { return Ok(false) };
+    if is_alone && volumes.iter().all(|volume| volume["of_stack"] == volume["per_task"]) {
+        return Ok(true);
+    }
+    let text =
+        format!("`{}` cannot share data, because its volume {} has `per_task`", service.name, own["name"]);
+    let hint = "give all its volumes `per_task`, and share no volume or host path with other tasks";
+    service.node.at.refuse(text, hint)
+}
+
 /// Co-locates services that share a volume or host path, by making them all use the volumes of one member.
 ///
 /// That member is the one that already has data, or else the first to start. It also takes over the volumes
@@ -434,6 +447,9 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
         for &n in &members {
             let has_sidecars = services.iter().any(|other| other.sharing.main == Some(n));
             let service = &mut services[n];
+            let is_alone = members.len() == 1 && service.job.name == *holder;
+            let is_per_task =
+                has_volumes_per_task(service, is_alone && paths.iter().all(|path| !path.write))?;
             if !mirrored.is_empty() {
                 mirrors::adapt(service, holder, project)?;
                 // A task with `volumes_of` has no disk image of its own.
@@ -444,7 +460,7 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
             if has_sidecars {
                 service.stay_with_group();
             }
-            if members.len() > 1 || service.count(project) > 1 || service.job.name != *holder {
+            if !is_alone || service.count(project) > 1 && !is_per_task {
                 let at = service.node.at.clone();
                 service.set(&["task", "volumes_of"], json!(holder), &at);
                 service

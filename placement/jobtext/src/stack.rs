@@ -15,7 +15,9 @@ const MAX_ERRORS: usize = 20;
 /// Selects the volumes that the owner's stacks can use.
 pub fn held_volumes(all: Vec<Volumes>, owner: &str) -> Vec<HeldVolume> {
     let held = all.into_iter().filter(|item| item.volumes.owner == owner && item.set_aside_from.is_none());
-    let volumes = held.flat_map(|Volumes { volumes, stack, .. }| {
+    // The volumes of replicas follow those of the first task, and never decide which service has the data.
+    let of_first_tasks = held.filter(|item| item.volumes.index == 0);
+    let volumes = of_first_tasks.flat_map(|Volumes { volumes, stack, .. }| {
         let job = volumes.job;
         volumes.names.into_iter().map(move |name| HeldVolume { job: job.clone(), name, stack: stack.clone() })
     });

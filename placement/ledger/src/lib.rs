@@ -116,8 +116,9 @@ pub use crate::{
     rejection::Rejection,
     role::Role,
     volumes::{
-        VolumeChange, VolumeCopy, VolumeRecord, VolumeStep, VolumeUpdate, Volumes,
+        EarlierName, VolumeChange, VolumeCopy, VolumeRecord, VolumeStep, VolumeUpdate, Volumes,
         mirrors::{self, Mirror, MirrorChange, MirrorStep, Pair, PairChange},
+        replicas,
     },
 };
 

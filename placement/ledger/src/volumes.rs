@@ -7,6 +7,8 @@
 //! name of a job that does not exist, such as `db-old-1`. Their node renames the directory as soon as it learns of that.
 
 pub mod mirrors;
+mod renames;
+pub mod replicas;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -22,6 +24,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::mirrors::Mirror;
+pub use self::renames::EarlierName;
 use crate::{
     Answer, JobRecord, Ledger,
     answer::{CHANGED, UNCHANGED},
@@ -61,6 +64,9 @@ pub struct VolumeRecord {
     pub stack: Option<String>,
     /// The task from which the volumes were set aside.
     pub set_aside_from: Option<VolumeKey>,
+    /// The tasks to which the volumes belonged before, the most recent first. Their backups still count.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_names: Vec<EarlierName>,
     /// Whether the node may still have the volumes under an earlier name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub renaming: bool,
@@ -426,6 +432,7 @@ impl Ledger {
             node_name: member.name.clone(),
             stack: None,
             set_aside_from: None,
+            earlier_names: self.volumes.get(key).map(|it| it.earlier_names.clone()).unwrap_or_default(),
             renaming: false,
             rights: self.volumes.get(key).map(|present| present.rights.clone()).unwrap_or_default(),
             mirror: None,
@@ -474,7 +481,7 @@ impl Ledger {
         from: &VolumeKey,
         to: &VolumeKey,
     ) -> Result<Answer, Refusal> {
-        let record = self.volume_record(from)?;
+        let mut record = self.volume_record(from)?;
         if from.job.owner != to.job.owner || !is_label(&to.job.name) {
             return Err(Refusal::invalid(format_args!("{to} is not a task of {}", from.job.owner)));
         }
@@ -493,6 +500,9 @@ impl Ledger {
             let message =
                 format_args!("{} has not set aside the earlier volumes of {to} yet", self.member_name(node));
             return Err(Refusal::conflict(message, "repeat the command when that node is running"));
+        }
+        if self.has_releases() && record.set_aside_from.is_none() {
+            record.remember_name(from, to, at.ms);
         }
         self.volumes.records.remove(from);
         let record = VolumeRecord { stack, set_aside_from: None, revision: at.index, ..record };
@@ -553,6 +563,7 @@ impl Ledger {
                 node_name: "none".into(),
                 stack: container.stack_of_volumes().cloned(),
                 set_aside_from: None,
+                earlier_names: Vec::new(),
                 renaming: false,
                 rights: BTreeSet::new(),
                 mirror: None,

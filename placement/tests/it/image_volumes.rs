@@ -6,7 +6,7 @@ use placement::image_volumes::SubmittedJob;
 use serde_json::{Value, json};
 
 use crate::{
-    volume_affinity::record,
+    volume_affinity::{as_compose, record},
     world::{World, document, job, three},
 };
 
@@ -15,6 +15,7 @@ fn with_data(holder: &str, volume: &str) -> World {
     let mut world = three();
     let volumes = json!([{"name": volume, "path": "/data"}]);
     world.submit("me", "db", json!({"stack": "shop", "task.volumes": volumes, "task.volumes_of": holder}));
+    as_compose(&mut world, "db");
     record(&mut world, holder, 2, &[volume, "dump"], Some("shop"));
     world
 }
@@ -55,7 +56,7 @@ fn a_service_cannot_leave_its_data_behind_by_starting_or_ceasing_to_share() {
 
 #[test]
 fn a_renamed_service_gets_its_data_or_is_rejected() {
-    let world = with_data("db", "image-data");
+    let mut world = with_data("db", "image-data");
     let with_dump = json!({"task.volumes": [{"name": "dump", "path": "/dump", "of_stack": true}]});
     assert_eq!(submit(&world, "pg", with_dump, &["/data"]).unwrap(), "image-data");
     assert!(
@@ -66,6 +67,9 @@ fn a_renamed_service_gets_its_data_or_is_rejected() {
             .contains("volume rename db/0 pg/0")
     );
     assert_eq!(submit(&world, "other", json!({"task.image": "other:1"}), &[]).unwrap(), "");
+    world.entry(Command::Prune { job: job("me", "db") });
+    let note = submit(&world, "pg", json!({}), &["/data"]).unwrap();
+    assert!(note.contains("pg starts without the data that db has in /data"), "{note}");
 
     let mut world = with_data("app", "image-db-data");
     let guest = json!({"task.volumes_of": "app"});

@@ -1,6 +1,9 @@
 //! Volumes: an index runs on the node with its data.
 
-use ledger::{Answer, Command, Entry, VolumeChange, VolumeCopy, VolumeStep, VolumeUpdate};
+use ledger::{
+    Answer, Command, Entry, Expect, Origin, Submission, Submissions, VolumeChange, VolumeCopy, VolumeStep,
+    VolumeUpdate,
+};
 use model::{ids::NodeId, node::IndexVolumes, volume::VolumeKey};
 use placement::view::NodeStatus;
 use serde_json::json;
@@ -333,4 +336,81 @@ fn a_new_system_job_finds_the_volumes_of_one_that_was_removed() {
     world.submit("me", "db", json!({"kind": "system", "task.volumes": [{"name": "data", "path": "/data"}]}));
     world.rest();
     assert_eq!(world.at("me", "db"), [(0, 3), (1, 1), (2, 2)]);
+}
+
+/// Submits a job again, as a Compose file does.
+pub(crate) fn as_compose(world: &mut World, name: &str) {
+    let record = world.ledger.jobs[&job("me", name)].clone();
+    let origin = Origin {
+        file: "compose.yaml".into(),
+        digest: String::new(),
+        arguments: Default::default(),
+        selectors: vec!["stack".into()],
+    };
+    let submission = Submission {
+        job: job("me", name),
+        document: serde_json::Value::clone(&record.document),
+        images: record.images.clone(),
+        expect: Expect::Any,
+        origin: Some(origin),
+    };
+    world.entry(Command::Submit(Submissions { jobs: vec![submission], ..Submissions::default() }));
+}
+
+/// The job `db` has a volume of its stack on n2.
+fn with_stack_volume(per_task: bool) -> World {
+    let mut world = three();
+    world.ledger.level = ledger::level::LEVEL_2_1;
+    let volume = json!({"name": "data", "path": "/data", "of_stack": true, "per_task": per_task});
+    world.submit("me", "db", json!({"stack": "shop", "task.volumes": [volume]}));
+    hold(&mut world, 2, "data", 5);
+    record(&mut world, "db", 2, &["data"], Some("shop"));
+    world
+}
+
+#[test]
+fn new_replicas_share_the_volume_of_a_compose_service_and_old_ones_keep_theirs() {
+    let mut world = with_stack_volume(false);
+    let db = job("me", "db");
+    assert!(world.ledger.warning_for_scaling(&db, 3).is_none(), "a job file's tasks do not share");
+    as_compose(&mut world, "db");
+    let copy = VolumeCopy { node: NodeId(3), generation: world.generation(5), names: Default::default() };
+    let change = VolumeChange::Current { copy, stack: Some("shop".into()) };
+    let second = VolumeKey { job: db.clone(), index: 1 };
+    step(&mut world, VolumeStep::Update(vec![VolumeUpdate { key: second, revision: None, change }]));
+    assert!(world.ledger.warning_for_scaling(&db, 3).is_some());
+
+    world.entry(Command::Scale { job: db.clone(), count: 3, expect: Expect::Any });
+    let plan = world.plan();
+    let offer = |index: u32| plan.offers.iter().find(|offer| offer.key.index == index).unwrap();
+    assert_eq!(offer(0).spec.container.volumes_of, None);
+    assert_eq!(offer(1).spec.container.volumes_of, None);
+    assert_eq!(offer(2).spec.container.volumes_of.as_deref(), Some("db"));
+    assert_eq!(offer(2).node, NodeId(2));
+    assert!(world.ledger.warning_for_scaling(&db, 4).is_none(), "it has a second writer already");
+}
+
+#[test]
+fn replicas_do_not_share_a_volume_with_per_task() {
+    let mut world = with_stack_volume(true);
+    as_compose(&mut world, "db");
+    assert!(world.ledger.warning_for_scaling(&job("me", "db"), 2).is_none());
+    world.entry(Command::Scale { job: job("me", "db"), count: 2, expect: Expect::Any });
+    assert_eq!(world.ledger.volumes_mounted_by(&job("me", "db"), 1).index, 1);
+}
+
+#[test]
+fn volumes_remember_their_earlier_names_through_a_rename_and_its_rollback() {
+    let mut world = three();
+    world.ledger.level = ledger::level::LEVEL_2_1;
+    record(&mut world, "web", 2, &["data"], None);
+    for (from, to) in [("web", "api"), ("api", "web")] {
+        step(&mut world, VolumeStep::Rename { from: key(from), to: key(to) });
+        let revision = world.ledger.volumes.get(&key(to)).map(|record| record.revision);
+        let renamed = VolumeUpdate { key: key(to), revision, change: VolumeChange::Renamed };
+        step(&mut world, VolumeStep::Update(vec![renamed]));
+        record(&mut world, to, 2, &["data", "more"], None);
+        let names = world.ledger.volumes.earlier_names(&key(to));
+        assert_eq!(names.into_iter().map(|name| name.key).collect::<Vec<_>>(), [key(from)]);
+    }
 }

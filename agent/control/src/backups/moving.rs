@@ -30,10 +30,7 @@ use tokio::time::{Instant, timeout};
 use wire::backups::{BackupRequest, BackupResponse, CopySummary};
 
 use self::transfer::Transfer;
-use super::{
-    Backups, Cancel, Claim, ask, contents, detached, step, unexpected,
-    volumes::{current_holder, volume_holder},
-};
+use super::{Backups, Cancel, Claim, ask, contents, detached, step, unexpected, volumes::current_holder};
 use crate::{errors::failed, roster::find_node};
 
 pub(super) use self::{switch::resume_interrupted, transfer::receive};
@@ -72,7 +69,7 @@ pub async fn request(
     to: Destination,
 ) -> Result<VolumesCopied, Refusal> {
     let ledger = backups.cell.state();
-    let volume_key = volume_holder(&ledger, task);
+    let volume_key = ledger.volumes_mounted_by(&task.job, task.index);
     let source = current_holder(backups, &volume_key).await?;
     let VolumeKey { job, index } = volume_key;
     let to = match to {

@@ -24,7 +24,9 @@ use oci::container::delete_tree;
 use tracing::{Instrument, debug_span};
 use wire::backups::{BackupResponse, Step};
 
-use super::{Backups, Cancel, Claim, contents, detached, document, on_disk, process, store, unexpected};
+use super::{
+    Backups, Cancel, Claim, contents, detached, document, on_disk, owned, process, store, unexpected,
+};
 use crate::errors::{blocking, failed};
 
 /// The timeout for the `before_backup` command.
@@ -182,8 +184,13 @@ impl LocalStep {
                 let into = work.join("new");
                 let store = store::open(&self.backups).await?;
                 empty_dir(&into).await?;
-                let restore = Restore { backup: backup.clone(), into: into.clone() };
-                let outcome = self.process(store, Work::Restore(restore)).await?;
+                let (source, backup) =
+                    match owned::locate(&self.backups, &self.index, backup.as_deref()).await? {
+                        Some(found) => (found.repository, Some(found.backup.id)),
+                        None => (repository(&self.index), backup.clone()),
+                    };
+                let restore = Restore { backup, into: into.clone() };
+                let outcome = self.process(store, source, Work::Restore(restore)).await?;
                 self.replace(&into, *generation, *replace).await?;
                 outcome
             }
@@ -214,9 +221,14 @@ impl LocalStep {
             .await
     }
 
-    async fn process(&self, store: backup::Store, work: Work) -> Result<Outcome, Refusal> {
+    async fn process(
+        &self,
+        store: backup::Store,
+        repository: String,
+        work: Work,
+    ) -> Result<Outcome, Refusal> {
         let turns = if self.by.is_some() { &self.backups.commands } else { &self.backups.scheduled };
-        let request = Request { store, repository: repository(&self.index), work };
+        let request = Request { store, repository, work };
         process::run(&self.backups, turns, request, &self.cancel).await
     }
 
@@ -254,7 +266,7 @@ impl LocalStep {
             allowance,
             time_offset_ms: host::clock::kernel_offset_ms(),
         };
-        let saved = self.process(store, Work::Save(save)).await;
+        let saved = self.process(store, repository(&self.index), Work::Save(save)).await;
         if let (Err(refusal), Some(limit)) = (&saved, limit)
             && refusal.code == ErrorCode::OverQuota
         {

@@ -8,7 +8,6 @@ use api::{
     backups::FilesRequest,
     documents::{backups::VolumesCopied, volumes::VolumeFiles},
 };
-use ledger::Ledger;
 use model::{
     error::{ErrorCode, Refusal},
     ids::{NodeId, Principal},
@@ -56,14 +55,6 @@ pub(super) async fn holders(
             Err(refusal) if Instant::now() >= deadline => return Err(refusal),
             Err(_) => sleep(POLL_INTERVAL).await,
         }
-    }
-}
-
-/// Returns the index that owns a task's volumes. With `volumes_of`, this is not the task's own index.
-pub(super) fn volume_holder(ledger: &Ledger, VolumeKey { job: key, index }: VolumeKey) -> VolumeKey {
-    match ledger.jobs.get(&key).and_then(|record| record.job().ok()) {
-        Some(job) => job.template(index).container.volume_key(&key, index),
-        None => VolumeKey { job: key, index },
     }
 }
 
@@ -181,7 +172,7 @@ pub async fn files(
     volume_key: &VolumeKey,
     request: FilesRequest,
 ) -> Result<VolumeFiles, Refusal> {
-    let volume_key = volume_holder(&backups.cell.state(), volume_key.clone());
+    let volume_key = backups.cell.state().volumes_mounted_by(&volume_key.job, volume_key.index);
     let node = current_holder(backups, &volume_key).await?;
     let request = step_request(&volume_key, Step::Files(request), Some(by));
     match ask(backups, node, request).await? {

@@ -29,11 +29,7 @@ const MAX_ISSUES: usize = 10;
 
 /// The name of the volumes that a task mounts. With `volumes_of`, they belong to another task.
 pub fn holder(ledger: &Ledger, job: &JobKey, index: u32) -> VolumeKey {
-    let key = job.base();
-    match ledger.jobs.get(&key).and_then(|record| record.job().ok()) {
-        Some(job) => job.template(index).container.volume_key(&key, index),
-        None => VolumeKey { job: key, index },
-    }
+    ledger.volumes_mounted_by(&job.base(), index)
 }
 
 /// Looks up the mirror of a task's volumes.

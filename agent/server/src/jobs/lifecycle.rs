@@ -79,6 +79,8 @@ impl ChangeHandler for calls::Scale {
         let job = cx.key(&self.job);
         let calls::Scale { count, read, .. } = *self;
         check_count(count)?;
+        let warning = cx.ledger().warning_for_scaling(&job, count);
+        warning.filter(|_| !self.shared_writes).map_or(Ok(()), Err)?;
         let command = Command::Scale { job: job.clone(), count, expect: read.map_or(Expect::Any, as_read) };
         let pinned = cx.ledger().jobs.get(&job).is_some_and(|record| record.count_range().is_some());
         let text =

@@ -76,7 +76,9 @@ pub(super) fn routes() -> Vec<Route> {
             /// A JSON merge patch (RFC 7386) of the job's document.
             patch: Map<String, Value>,
             read: Option<ReadVersion>, again: bool = false, force: bool = false,
-        ) -> Submitted, |c| set(c, patch.into(), read, again, force).await?)
+            /// Confirms that several tasks may write to the same volume.
+            shared_writes: bool = false,
+        ) -> Submitted, |c| set(c, patch.into(), read, again, force).await?.confirmed(shared_writes)?)
         .dry_run::<Diff>(),
         route!(POST "/v1/jobs/{owner}/{name}/limits", "Changes the limits of a job's tasks", (
             cpu: Option<Amount>, memory: Option<Amount>, read: Option<ReadVersion>,
@@ -88,9 +90,9 @@ pub(super) fn routes() -> Vec<Route> {
         .dry_run::<Diff>()
         .for_page(),
         route!(POST "/v1/jobs/{owner}/{name}/scale", "Changes the number of a job's tasks",
-            (count: u32, read: Option<ReadVersion>) -> Changed, |c| match c.dry_run {
+            (count: u32, read: Option<ReadVersion>, shared_writes: bool = false) -> Changed, |c| match c.dry_run {
             true => return preview_scale(c, count).await,
-            false => calls::Scale { job: c.job()?, count, read },
+            false => calls::Scale { job: c.job()?, count, read, shared_writes },
         })
         .dry_run::<Diff>()
         .for_page(),
@@ -151,17 +153,27 @@ async fn set(
         let hint = "submit a job with the new name, and stop this one";
         return Err(Refusal::new(ErrorCode::Invalid, "the name of a job cannot change", Some(hint)));
     }
+    let origin = there.versions.last().and_then(|version| version.origin.as_ref());
+    let warning = old.as_ref().and_then(|old| ledger::replicas::warning_for_edit(old, &new, origin));
     // Keep the pinned digests where possible, because a tag may now point to a different image.
     let keep_images = !names_image && old.is_some_and(|old| new.images().is_subset(&old.images()));
     let one = calls::RunAll::one(document, job.owner, read.or(there.read));
     let call = calls::RunAll { keep_images, keep_origin: true, again, force, ..one };
-    Ok(Patched { call, dry_run: context.dry_run })
+    Ok(Patched { call, dry_run: context.dry_run, warning })
 }
 
 /// The submission of a patched job.
 struct Patched {
     call: calls::RunAll,
     dry_run: bool,
+    /// Set if the patch lets a second task write to the job's volumes.
+    warning: Option<Refusal>,
+}
+
+impl Patched {
+    fn confirmed(self, shared_writes: bool) -> Result<Patched, Refusal> {
+        self.warning.clone().filter(|_| !shared_writes && !self.dry_run).map_or(Ok(self), Err)
+    }
 }
 
 impl IntoPlan<Submitted> for Patched {

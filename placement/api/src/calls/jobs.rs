@@ -208,6 +208,9 @@ calls! {
         count: u32,
         /// Rejects the call if the job has changed since this version.
         read: Option<ReadVersion>,
+        /// Confirms that several tasks may write to the same volume.
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        shared_writes: bool,
     } -> Changed {
         route: Change,
         verb: Verb::new("scale", Need::Change, Audited::AtEnd),

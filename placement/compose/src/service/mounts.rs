@@ -398,7 +398,8 @@ impl Service<'_> {
         for (key, value) in definition.get("x-covey").map(Node::entries).transpose()?.into_iter().flatten() {
             match (key, value.text()?) {
                 ("size", _) => keys[key] = show_size(units::size(value)?),
-                ("copies", "1") => {}
+                ("per_task", _) if value.flag()? => keys[key] = true.into(),
+                ("per_task", _) | ("copies", "1") => {}
                 ("copies", "2") => keys[key] = 2.into(),
                 ("copies", other) => {
                     return value.at.refuse(format!("`copies` cannot be `{other}`"), "use 1 or 2");
@@ -412,7 +413,7 @@ impl Service<'_> {
                 _ => {
                     return value.at.refuse(
                         format!("a volume has no `x-covey.{key}`"),
-                        "it has `size`, `copies` and `on_node_loss`",
+                        "it has `size`, `copies`, `per_task` and `on_node_loss`",
                     );
                 }
             }

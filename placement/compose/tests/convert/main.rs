@@ -586,6 +586,21 @@ fn a_volume_stays_with_its_stack_when_the_services_change() {
 }
 
 #[test]
+fn replicas_have_their_own_volume_with_per_task() {
+    let convert = |mounts: &str| {
+        let service = one(&format!("scale: 2, volumes: [{mounts}]"));
+        let text =
+            format!("{}\nvolumes: {{ v: {{ x-covey: {{ per_task: true }} }}, w: }}", service.trim_end());
+        let stack = with(&[("c.yaml", &text)], &Facts::default(), |_| {})?;
+        Ok::<_, Rejected>(stack.jobs[0].document["task"].clone())
+    };
+    let task = convert("'v:/v'").unwrap();
+    assert_eq!(task["volumes"][0]["per_task"], true);
+    assert!(task["volumes_of"].is_null());
+    assert!(convert("'v:/v', 'w:/w'").unwrap_err().report.contains("cannot share data"));
+}
+
+#[test]
 fn on_node_loss_is_a_key_of_a_stored_volume() {
     let convert = |definition: &str| {
         let text = format!("{}\nvolumes: {{ v: {definition} }}", one("volumes: ['v:/v']").trim_end());

@@ -57,12 +57,6 @@ impl JobRecord {
         self.current_count.is_some_and(|current| current.pinned)
     }
 
-    /// Whether a version that tasks may have now keeps data in named volumes. A submission cannot combine them with a
-    /// range, but an update or a rollback can.
-    pub fn keeps_data(&self) -> bool {
-        self.versions_in_use().any(|job| job.keeps_data())
-    }
-
     /// Carries `before`, the job's previous count, over to a new document as far as its range allows.
     pub(crate) fn keep_count(&mut self, before: u32) {
         self.current_count = self.count_range().map(|range| {
@@ -83,7 +77,11 @@ impl Ledger {
         let count = record.count();
         let Some(range) = record.count_range() else { return count };
         let wanted = wanted.clamp(*range.start(), *range.end());
-        if self.freeze.is_some() || record.is_ended() || record.is_pinned() || record.keeps_data() {
+        if self.freeze.is_some()
+            || record.is_ended()
+            || record.is_pinned()
+            || self.keeps_data_per_task(record)
+        {
             return count;
         }
         if wanted < count && record.open_update().is_some() {

@@ -221,6 +221,7 @@ impl Ledger {
         }
         let record = self.jobs.get(key).map(|r| &**r);
         check_expected(expect, key, record)?;
+        let has_data = record.is_some_and(|it| it.count_range().is_some() && self.keeps_data_per_task(it));
         let record = self.job_mut(key).ok_or_else(|| Refusal::no_job(key))?;
         if record.is_system() {
             let message = format_args!("{key} is a system job: it has one task on each node that fits");
@@ -234,7 +235,7 @@ impl Ledger {
         if record.count() == count && (!has_range || record.is_pinned()) {
             return Ok(record.answer(false));
         }
-        if has_range && count > record.count().max(1) && record.keeps_data() {
+        if has_data && count > record.count().max(1) {
             let hint = "if each task should have its own data, replace the range in `count` with a number";
             return Err(Refusal::conflict(
                 format_args!(

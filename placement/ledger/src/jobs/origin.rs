@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use model::job::stack::STACK_LABEL;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +34,11 @@ impl Origin {
         let arguments = self.arguments.iter().flat_map(|(name, value)| [name, value]);
         let texts = [&self.file, &self.digest].into_iter().chain(arguments).chain(&self.selectors);
         texts.map(String::len).sum()
+    }
+
+    /// Whether the job was converted from a Compose file.
+    pub fn is_compose(&self) -> bool {
+        self.selectors == [STACK_LABEL]
     }
 
     /// Whether `other` is an earlier or later run of the same file for the same set of jobs.

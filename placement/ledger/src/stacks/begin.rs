@@ -106,6 +106,9 @@ impl Ledger {
         let before = self.clone();
         let result = self.prepare_release(at, new).and_then(|secrets| {
             let answer = self.submit_all(at, new)?;
+            for submission in &new.jobs {
+                self.inherit_node(at, &submission.job);
+            }
             let change = Change { before: &before.jobs, submitted: Some(new), secrets: &secrets };
             let has_begun = self.begin_releases(at, change)?;
             Ok(if has_begun && !new.alone { CHANGED } else { answer })

@@ -274,6 +274,7 @@ impl Ledger {
         if self.within_quota(&[job], |ledger| ledger.submit_all(at, &new)).is_err() {
             return false;
         }
+        self.inherit_node(at, job);
         // The job has run with this definition before, so it waits for no step.
         if let Some(record) = self.job_mut(job) {
             record.queued = false;

@@ -146,6 +146,12 @@ impl Container {
         })
     }
 
+    /// Whether the task has volumes of its stack that its replicas can mount too.
+    pub fn has_shareable_volumes(&self) -> bool {
+        self.stack_volumes().next().is_some()
+            && !self.volumes.iter().any(|volume| volume.per_task || volume.mirrored)
+    }
+
     /// Returns the task's stack if any of its volumes belongs to the stack or is a host path with `stay`.
     pub fn stack_of_volumes(&self) -> Option<&String> {
         self.stack.as_ref().filter(|_| self.volumes.iter().any(|volume| volume.of_stack || volume.stay))
@@ -283,6 +289,8 @@ pub struct Volume {
     pub on_node_loss: OnNodeLoss,
     /// Whether a named volume belongs to the stack, so that all its jobs share one volume with this name.
     pub of_stack: bool,
+    /// Whether each replica of a Compose service has its own instance of a volume of the stack.
+    pub per_task: bool,
     /// The directory in a named volume that is mounted instead of the whole volume.
     pub subpath: Option<String>,
     /// The most that a named volume may hold, in bytes.

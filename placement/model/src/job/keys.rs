@@ -500,6 +500,12 @@ pub(super) static VOLUME: Keys = task_subtable(&[
         "For `name`: the volume belongs to the job's `stack`, as a Compose volume does. A job of the stack that replaces this one takes the volume over.",
     ),
     key(
+        "per_task",
+        Form::Flag,
+        "For `of_stack`: each replica of a Compose service has its own volume. The tasks of a job file always do.",
+    )
+    .since_level(2),
+    key(
         "on_node_loss",
         Form::Choice(&["wait", "empty"]),
         "For `name`: what the task does while the volume's node is away. By default it waits. With `empty`, which suits a cache, it starts on another node with an empty volume.",

@@ -34,7 +34,7 @@ fn status(ledger: &Ledger, key: &JobKey, load: LoadStatus) -> Option<ScalingStat
         Some(Hold::Pinned)
     } else if ledger.freeze.is_some() {
         Some(Hold::Frozen)
-    } else if scaling.max > 1 && record.keeps_data() {
+    } else if scaling.max > 1 && ledger.keeps_data_per_task(record) {
         Some(Hold::Volumes)
     } else if needs_more && count >= scaling.max {
         Some(Hold::Max)

@@ -227,14 +227,15 @@ impl Active {
     /// (PROTOCOL shared-volumes).
     fn hand_over(&self, key: &VolumeKey, record: &VolumeRecord) -> Option<VolumeChange> {
         record.stack.as_ref()?;
-        if key.index != 0 || self.intent.jobs.get(&key.job).is_some_and(|wanted| !wanted.record.is_ended()) {
+        if self.intent.jobs.get(&key.job).is_some_and(|wanted| !wanted.record.is_ended()) {
             return None;
         }
         let heir = |wanted: &DesiredJob| {
             let job = wanted.job.as_ref().ok().filter(|job| job.kind != Kind::System)?;
             let container = &job.task.container;
             let mounts = container.stack_volumes().any(|name| record.copy.names.contains(name));
-            let to = container.volume_key(&wanted.key, 0);
+            // The volumes of a replica follow too, whether or not the heir has that many tasks.
+            let to = VolumeKey { index: key.index, ..container.volume_key(&wanted.key, 0) };
             (mounts && container.stack == record.stack && self.ledger.volumes.is_free(&to)).then_some(to)
         };
         let active = self.ledger.jobs_of(&key.job.owner).filter(|(_, job)| !job.is_ended());

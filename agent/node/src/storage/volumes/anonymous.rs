@@ -207,6 +207,7 @@ mod tests {
             no_links: false,
             read_only: false,
             of_stack: false,
+            per_task: false,
             subpath: None,
             size: None,
             mirrored: false,

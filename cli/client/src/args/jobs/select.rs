@@ -108,6 +108,9 @@ pub(crate) struct Scale {
     /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Option<Selector>,
+    /// Do not ask before several tasks write to the same volume
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) wait: WaitOptions,
 }

@@ -124,6 +124,9 @@ pub(crate) struct Set {
     /// Only show what would change, as `covey diff` does
     #[arg(long, conflicts_with_all = ["wait", "again"])]
     pub(crate) dry_run: bool,
+    /// Do not ask before several tasks write to the same volume
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) wait: WaitOptions,
 }

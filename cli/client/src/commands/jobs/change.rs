@@ -13,7 +13,13 @@ use api::{
         job::{JobState, JobSummary},
     },
 };
-use model::{ids::base_name, job::Kind, task::State};
+use ledger::replicas;
+use model::{
+    error::Refusal,
+    ids::base_name,
+    job::{Job, Kind},
+    task::State,
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -29,7 +35,7 @@ use crate::{
         },
         values::names::Target,
     },
-    commands::waiting::limited,
+    commands::{cell::recovery::confirm, waiting::limited},
     failure::Failure,
     jobfile,
     output::{counted, current_user, printable},
@@ -126,11 +132,13 @@ pub(crate) async fn scale(args: Scale, session: &Session) -> Result<(), Failure>
     })?;
     let Some(count) = count else { return unpin(resolved, args, session).await };
     skip_jobs_with_data(&mut resolved, count, session).await?;
-    warn_of_separate_volumes(&resolved, count, session).await;
+    let confirmed = review_volumes(&resolved, count, args.yes, session).await?;
     let tasks = counted(count, "task");
     let mut outcomes = Outcomes::new(&resolved, session);
     for target in resolved.targets() {
-        let response = session.ask(calls::Scale { job: target.job.clone(), count, read: None }).await;
+        let shared_writes = args.yes || confirmed.contains(&target.to_string());
+        let response =
+            session.ask(calls::Scale { job: target.job.clone(), count, read: None, shared_writes }).await;
         outcomes.add(target, response, |done: &Changed| match done.changed {
             _ if done.pinned => {
                 format!("{target} is pinned at {tasks}; `covey scale {target} auto` resumes autoscaling")
@@ -188,24 +196,44 @@ async fn skip_jobs_with_data(resolved: &mut Resolved, count: u32, session: &Sess
     resolved.narrow("can be scaled unless you name it", |item| !skipped.contains(&item.target))
 }
 
-/// Warns when a job with data gets a second task, because Docker's replicas would share the volume.
-async fn warn_of_separate_volumes(resolved: &Resolved, count: u32, session: &Session) {
+/// Tells the user what a second task means for the data of each job. Returns the jobs for which they have confirmed that several
+/// tasks may write to one volume.
+async fn review_volumes(
+    resolved: &Resolved,
+    count: u32,
+    yes: bool,
+    session: &Session,
+) -> Result<Vec<String>, Failure> {
+    let mut confirmed = Vec::new();
     if count < 2 {
-        return;
+        return Ok(confirmed);
     }
     for target in resolved.targets() {
         // The request to scale reports any error.
-        let Some(details) = session.try_read(calls::ShowJob { job: target.job.clone() }).await else {
-            continue;
-        };
+        let details = session.try_read(calls::ShowJob { job: target.job.clone() }).await;
+        let Some(details) = details.filter(|details| details.job.count <= 1) else { continue };
+        let Ok(job) = Job::from_document(&details.document) else { continue };
+        let origin = details.versions.last().and_then(|version| version.origin.as_ref());
         let name = target.to_string();
-        if details.job.count == 1 && keeps_data(details.document, &name).unwrap_or(false) {
+        if let Some(warning) = replicas::second_writer_warning(&job, origin).filter(|_| !yes) {
+            confirm_second_writer(&warning)?;
+            confirmed.push(name);
+        } else if !replicas::share_volumes(&job, origin)
+            && details.job.count == 1
+            && keeps_data(details.document, &name).unwrap_or(false)
+        {
             say!(
                 "warning: each task of {} has its own volumes; the tasks do not share their data",
                 printable(&name)
             );
         }
     }
+    Ok(confirmed)
+}
+
+pub(super) fn confirm_second_writer(warning: &Refusal) -> Result<(), Failure> {
+    say!("warning: {}", printable(&warning.message));
+    confirm("Is the program safe with several writers?")
 }
 
 fn keeps_data(document: Value, name: &str) -> Result<bool, Failure> {

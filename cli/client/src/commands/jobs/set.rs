@@ -10,11 +10,14 @@ use api::{
         job::JobDetails,
     },
 };
-use model::{error::ErrorCode, job::Job};
+use model::{
+    error::{ErrorCode, Refusal},
+    job::Job,
+};
 use serde_json::{Value, json};
 
 use super::{
-    change::Outcomes,
+    change::{Outcomes, confirm_second_writer},
     goal::{Goal, time_left},
     run::{print_notes, report},
     targets::{Resolved, resolve},
@@ -36,6 +39,8 @@ struct Edit {
     target: Target,
     job: Job,
     call: calls::RunAll,
+    /// Set if the change lets a second task write to the job's volumes.
+    warning: Option<Refusal>,
 }
 
 pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
@@ -49,10 +54,13 @@ pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
     for target in resolved.targets() {
         edits.push(edit(target, &values, args.again, session).await?);
     }
+    for warning in edits.iter().filter_map(|edit| edit.warning.as_ref()).filter(|_| !args.yes) {
+        confirm_second_writer(warning)?;
+    }
     let mut outcomes = Outcomes::new(&resolved, session);
     let mut awaited = Vec::new();
     let mut together = submit_together(&resolved, &edits, args.force, session).await?.into_iter();
-    for Edit { target, job, call } in edits {
+    for Edit { target, job, call, .. } in edits {
         let response = match together.next() {
             Some(submitted) => Ok(submitted),
             None => {
@@ -143,12 +151,14 @@ async fn edit(
         let hint = "run a file with the new name, and stop this job";
         return Err(Failure::new(ErrorCode::Invalid, "the name of a job cannot change", Some(hint)));
     }
+    let origin = there.versions.last().and_then(|version| version.origin.as_ref());
+    let warning = old.as_ref().and_then(|old| ledger::replicas::warning_for_edit(old, &job, origin));
     // Keep the pinned digests where possible, because a tag may now point to a different image.
     let keep_images = !values.iter().any(DocumentOverride::is_image)
         && old.is_some_and(|old| job.images().is_subset(&old.images()));
     let one = calls::RunAll::one(document.into(), target.job.owner.clone(), there.read);
     let call = calls::RunAll { keep_images, keep_origin: true, again, ..one };
-    Ok(Edit { target: target.clone(), job, call })
+    Ok(Edit { target: target.clone(), job, call, warning })
 }
 
 /// Adds the cause to an error that the job's `stored` document already had before the edit.

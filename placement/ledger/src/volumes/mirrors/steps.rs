@@ -192,6 +192,7 @@ impl Ledger {
             node_name: self.member_name(node),
             stack: None,
             set_aside_from: Some(key.clone()),
+            earlier_names: Vec::new(),
             renaming: false,
             rights: original.map(|record| record.rights.clone()).unwrap_or_default(),
             mirror: Some(mirror),

@@ -31,7 +31,8 @@ pub(super) fn read(job: &Table<'_>) -> Result<BackupPolicy, DocumentError> {
 pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let Some(f) = BACKUP_KEYS.iter().find_map(|key| table.get(key)) else { return Ok(()) };
     let containers = job.templates().map(|task| &task.container);
-    let mut own = containers.filter(|it| it.volumes_of.is_none()).flat_map(|it| &it.volumes);
+    let holders = containers.filter(|it| it.volumes_of.as_ref().is_none_or(|holder| *holder == job.name));
+    let mut own = holders.flat_map(|it| &it.volumes);
     if own.any(|volume| matches!(volume.source, Source::Name(_))) {
         return Ok(());
     }

@@ -198,6 +198,7 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             read_only: flag("read_only")?,
             no_links: flag("no_links")?,
             of_stack: flag("of_stack")?,
+            per_task: flag("per_task")?,
             subpath: table.get("subpath").map(|f| relative(&f)).transpose()?,
             size,
             on_node_loss: table.get("on_node_loss").map_or(Ok(OnNodeLoss::Wait), |f| f.one_of(&policies))?,
@@ -225,7 +226,10 @@ fn refuse_keys_of_other_sources(table: &Table<'_>, source: &Source) -> Result<()
         refuse(&["options", "many_writers"], "it is for `nfs`")?;
     }
     if !matches!(source, Source::Name(_)) {
-        refuse(&["subpath", "size", "copies", "of_stack"], "only a volume with a `name` can have this key")?;
+        refuse(
+            &["subpath", "size", "copies", "of_stack", "per_task"],
+            "only a volume with a `name` can have this key",
+        )?;
         refuse(&["on_node_loss"], "it is for a volume with a `name`, whose data stays on one node")?;
     }
     Ok(())

@@ -134,7 +134,8 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     }
     let (Some(f), Some(scaling)) = (table.get("count"), &job.scaling) else { return Ok(()) };
     let range = f.table(&COUNT_RANGE)?;
-    if scaling.max > 1 && job.keeps_data() {
+    let can_share = job.templates().all(|task| task.container.has_shareable_volumes());
+    if scaling.max > 1 && job.keeps_data() && !can_share {
         range.refuse(
             &["max"],
             "cannot be above 1 for tasks that keep data in volumes: scaling down would hide that data",

@@ -152,7 +152,7 @@ fn volume_name(job: &Job, task: &Template, path: &str) -> String {
 }
 
 /// Returns `None` for a path at which nothing can be mounted.
-fn normalize(path: &str) -> Option<String> {
+pub fn normalize(path: &str) -> Option<String> {
     let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     let is_valid = !parts.is_empty() && !parts.contains(&"..") && !path.contains('\0');
     is_valid.then(|| format!("/{}", parts.join("/")))
