@@ -141,6 +141,8 @@ def reads():
     call("POST", "/whatif/more", {"document": WEB | {"name": "other"}})
     call("GET", "/images/ports", query={"reference": "hello:1"})
     call("GET", TASK + "/volumes/mirror", status=404)
+    for path in ["/stacks/{owner}/{name}", "/stacks/{owner}/{name}/releases"]:
+        call("GET", path, name="none", status=404)
     for method, path in sorted(unused):
         if method == "GET":
             call(method, path)

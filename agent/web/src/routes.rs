@@ -8,6 +8,7 @@ mod editor;
 mod jobs;
 mod secrets;
 mod session;
+mod stacks;
 mod submit;
 mod summary;
 mod upgrade;
@@ -23,6 +24,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         session::routes,
         jobs::reads,
         jobs::changes,
+        stacks::routes,
         submit::routes,
         editor::routes,
         cell::reads,

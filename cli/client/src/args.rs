@@ -71,7 +71,7 @@ Setup
   completion  Set up tab completion for bash, zsh or fish
 Management commands
   job         Manage the updates, schedules and files of jobs
-  stack       List stacks, such as those of Compose files
+  stack       Show stacks and their releases
   task        List tasks, copy their files, and forward their ports
   node        List, label, drain and remove nodes
   cell        Check, configure, back up and upgrade the cell; create tokens
@@ -194,7 +194,7 @@ pub(crate) enum Verb {
     /// Manage the updates, schedules and files of jobs
     #[command(subcommand, after_help = "Examples:\n  covey job history web\n  covey job render compose.yaml")]
     Job(nouns::Job),
-    /// List stacks; everyday commands such as `covey stop` and `covey rm` accept their names
+    /// Show stacks and their releases; everyday commands such as `covey stop` and `covey rm` accept their names
     #[command(subcommand, after_help = "Example: covey stack ls")]
     Stack(jobs::stack::Stack),
     /// List tasks, copy their files, and forward their ports

@@ -12,6 +12,7 @@ pub(crate) mod nodes;
 pub(crate) mod observe;
 mod several_cells;
 pub(crate) mod signals;
+pub(crate) mod stacks;
 pub(crate) mod tasks;
 mod volumes;
 mod waiting;
@@ -29,7 +30,7 @@ use tokio::task::yield_now;
 use self::{
     access::{context, quota, secrets, token},
     cell::{freeze, recovery, upgrades},
-    jobs::{change, render, run, schema, set, settle, stack, trigger, update},
+    jobs::{change, render, run, schema, set, settle, trigger, update},
     nodes::{drain, node, remote},
     observe::{advise, alerts, events, export, show, top, ui, whatif, why},
     tasks::{attach, logs},
@@ -37,7 +38,7 @@ use self::{
 use crate::{
     args::{
         self, Cli, Global, Verb,
-        jobs::{stack::Stack, targets::Targets},
+        jobs::targets::Targets,
         nouns::{Cell, Job, Node, Report, Task, User},
     },
     context::{LOCAL, endpoint::Endpoint},
@@ -204,7 +205,7 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Secret(args) => secrets::secret(args, session).await,
         Verb::Ui(args) => ui::ui(args, session).await,
         Verb::Job(verb) => request_job(verb, session).await,
-        Verb::Stack(Stack::Ls) => stack::list(session).await,
+        Verb::Stack(verb) => stacks::request(verb, session).await,
         Verb::Task(verb) => request_task(verb, session).await,
         Verb::Node(verb) => request_node(verb, session).await,
         Verb::Cell(verb) => request_cell(verb, session).await,
@@ -248,7 +249,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Secret(args) => secrets::describe(args),
         Verb::Volume(args) => volumes::describe(args),
         Verb::Job(verb) => describe_job(verb),
-        Verb::Stack(Stack::Ls) => "list stacks".into(),
+        Verb::Stack(verb) => stacks::describe(verb),
         Verb::Task(verb) => describe_task(verb),
         Verb::Node(verb) => describe_node(verb),
         Verb::Cell(verb) => describe_cell(verb),

@@ -9,6 +9,7 @@ pub(crate) mod images;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
 pub(crate) mod observe;
+pub(crate) mod stacks;
 mod table;
 pub(crate) mod tasks;
 mod units;
@@ -57,7 +58,7 @@ pub(crate) use self::{
     images::{images, logged_in, pruned, removed},
     jobs::{
         endpoint::{endpoints, service},
-        job::{environment, job, stacks, version},
+        job::{environment, job, version},
         list::{ListOptions, jobs},
         update::{diff, history},
     },

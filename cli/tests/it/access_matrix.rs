@@ -31,6 +31,8 @@ const CALLS: &str = r#"
 {"access": {"list_tokens": {}}}
 {"jobs": {"show_job": {JOB}}}
 {"jobs": {"list_versions": {JOB}}}
+{"stacks": {"show_stack": {"stack": {"owner": "ann", "name": "none"}}}}
+{"stacks": {"list_releases": {"stack": {"owner": "ann", "name": "none"}}}}
 {"tasks": {"list_tasks": {JOB}}}
 {"tasks": {"show_task": {JOB, "index": 0}}}
 {"explain": {"explain_job": {JOB}}}
@@ -314,6 +316,7 @@ const ENTER_BY_COMMAND: &str =
 const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
+    ShowStack ListReleases
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
     ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains
     ShowPropagation ShowTraffic ReadAccessLog ShowMirror";

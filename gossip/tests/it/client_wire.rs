@@ -196,6 +196,8 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         Call::from(calls::VerifyVolumes { job: name(), index: 2, repair: true }),
         Call::from(calls::PromoteCopy { job: name(), index: 2, on: Some("n2".into()), accept_loss: true }),
         Call::from(calls::ListDomains {}),
+        Call::from(calls::ShowStack { stack: name(), release: Some(4) }),
+        Call::from(calls::ListReleases { stack: name() }),
         Call::from(calls::ListSecrets {}),
         Call::from(calls::SetSecret { secret: name(), value: Secret::encode(b"p"), by_run: true }),
         Call::from(calls::RemoveSecret { secret: name() }),

@@ -18,6 +18,7 @@ mod nodes;
 mod observe;
 pub mod route;
 mod secrets;
+mod stacks;
 mod tasks;
 mod volumes;
 
@@ -40,6 +41,7 @@ pub use self::{
     nodes::*,
     observe::*,
     secrets::*,
+    stacks::*,
     tasks::*,
     volumes::*,
 };
@@ -92,6 +94,7 @@ macro_rules! features {
 
 features! {
     Jobs(JobsCall),
+    Stacks(StacksCall),
     Tasks(TasksCall),
     Explain(ExplainCall),
     Observe(ObserveCall),

@@ -7,6 +7,7 @@
 mod begin;
 mod edits;
 mod progress;
+mod wording;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -183,7 +183,8 @@ impl Case<'_> {
         if let Some(correction) = correction.filter(|_| !job.overrides.contains_key(&evidence.index)) {
             fixes.push(self.apply(evidence, correction, failed.document.value()));
         }
-        let rollback = self.rollback(evidence);
+        // If the failing version has worked too, the cause lies elsewhere, for example in its data.
+        let rollback = self.rollback(evidence).filter(|_| !failed.passed);
         // A worker could name any image.
         if let SymptomKind::FailedPull { image, failure } = &evidence.symptom
             && job.images().contains(image.as_str())
@@ -282,6 +283,18 @@ impl Case<'_> {
     fn rollback(&self, evidence: &Evidence) -> Option<Fix> {
         let working =
             self.working_version(evidence).filter(|_| evidence.stage != FailureStage::RolledBack)?;
+        let ledger = &self.cell.ledger;
+        if let Some(key) = ledger.stack_of(&self.wanted.key)
+            && let Some(stack) = ledger.stacks.get(&key)
+        {
+            let number = stack.previous()?.number;
+            let name = if key.owner == self.asker { key.name.clone() } else { key.to_string() };
+            return Some(Fix {
+                command: format!("covey rollback {name} {number}"),
+                text: format!("return the stack to release {number}, which worked"),
+                cost: ROLLBACK_COST,
+            });
+        }
         let number = working.version.number;
         // With its number, the command stays correct if the update is rolled back automatically in the meantime.
         Some(Fix {

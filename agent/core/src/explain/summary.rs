@@ -86,7 +86,7 @@ impl Survey {
             let tally = Tally::new(job, row);
             tally.add_to(&mut summary, job);
             lines.push(tally);
-            found.extend(problems::of_job(job, view, seen.now));
+            found.extend(problems::of_job(job, view, &seen.ledger, seen.now));
             updates.extend(update.map(|update| (job, update)));
         }
         let is_open = |job: &Census<'_>| job.wanted.record.open_update().is_some();
@@ -221,8 +221,10 @@ impl Survey {
         let record = ledger.jobs.get(job)?;
         let (row, update) = census.status();
         let JobRecord { uid, version, revision, .. } = *census.wanted.record;
-        let mut found: Vec<Found> =
-            problems::of_job(&census, view, now).into_iter().map(|found| found.completed(view)).collect();
+        let mut found: Vec<Found> = problems::of_job(&census, view, ledger, now)
+            .into_iter()
+            .map(|found| found.completed(view))
+            .collect();
         let others = self.problems.iter().filter(|found| {
             let is_of_run = record.schedule.is_some() && found.problem.job.as_ref() != Some(&job.name);
             (is_of_run || !found.is_about_jobs()) && found.jobs.contains(&uid)

@@ -69,6 +69,8 @@ impl Active {
         let is_ready =
             |row: &&TaskRow| row.report.as_ref().is_some_and(|copy| condition::is_ready(row.condition, copy));
         let reports = own().filter_map(|row| row.report.as_ref());
+        let stack =
+            wanted.record.stored().stack().and_then(|name| self.ledger.stacks.get(&wanted.key.sibling(name)));
         JobSummary {
             name: wanted.key.name.clone(),
             owner: wanted.key.owner.clone(),
@@ -86,6 +88,8 @@ impl Active {
             urls: urls.unwrap_or_default(),
             cell_addresses: reachable.map(|job| cell_addresses(job)).unwrap_or_default(),
             stack: job.and_then(|job| job.labels.get(STACK_LABEL).cloned()),
+            release: stack.and_then(|stack| stack.current()).map(|release| release.number),
+            failed_release: stack.and_then(|stack| stack.failed_release()).map(|release| release.number),
             stopped: wanted.record.stopped_tasks().count() as u32,
             pruned: wanted.record.pruned,
             state: state.into(),

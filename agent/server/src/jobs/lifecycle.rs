@@ -7,7 +7,10 @@ use ledger::{Command, Expect, RunTime, UpdateVerb};
 use model::ids::JobKey;
 
 use super::submit::{as_read, check_count};
-use crate::request::{change::ChangeHandler, connection::Decided, context::Context};
+use crate::{
+    request::{change::ChangeHandler, connection::Decided, context::Context},
+    stacks,
+};
 
 impl ChangeHandler for calls::ControlUpdate {
     type State = ();
@@ -53,7 +56,9 @@ pub(crate) async fn commit_change(
     let ends_job =
         matches!(command, Command::Stop { index: None, .. } | Command::Prune { .. } | Command::Delete { .. });
     let text = format!("{by} {text}{}", cx.remark());
+    let before = cx.ledger();
     let (done, changed) = cx.propose(command).await?;
+    let release = stacks::begun_release(cx, &before, &key);
     if changed {
         cx.record(EventRecord { index, ..of_job(kind, &key, text) });
     }
@@ -69,6 +74,7 @@ pub(crate) async fn commit_change(
         keeps_volumes,
         pinned: false,
         changed,
+        release,
     })
 }
 

@@ -191,10 +191,14 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
             changed,
             chosen_ports: chosen_ports(cx, job),
             notes: Vec::new(),
+            release: None,
         }
     };
     let submitted = jobs.iter().zip(documents).map(|(new, document)| submitted(&new.job, document)).collect();
-    Ok(SubmittedAll { jobs: submitted, dropped: dropped(&now, &jobs), notes })
+    let begun = jobs.iter().find_map(|new| crate::stacks::begun_release(cx, &before, &new.job));
+    let release =
+        begun.or_else(|| jobs.iter().find_map(|new| crate::stacks::running_release(&now, &new.job)));
+    Ok(SubmittedAll { jobs: submitted, dropped: dropped(&now, &jobs), notes, release })
 }
 
 /// The jobs that earlier runs of the same configurations have submitted, and this one has not.

@@ -8,9 +8,10 @@ use ledger::Ledger;
 use model::{error::Refusal, ids::Principal};
 
 /// The verbs that name no single job. The ledger checks their jobs and secrets against the token's stack.
-const CHECKED_BY_LEDGER: [Verb; 5] = [
+const CHECKED_BY_LEDGER: [Verb; 6] = [
     calls::RunAll::VERB,
     calls::DiffJobs::VERB,
+    calls::ShowStack::VERB,
     calls::Start::VERB,
     calls::SetSecret::VERB,
     calls::RemoveSecret::VERB,

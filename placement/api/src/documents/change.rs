@@ -21,6 +21,17 @@ pub struct Submitted {
     pub chosen_ports: Vec<String>,
     /// What the user should know about the submission, such as volumes that covey has added.
     pub notes: Vec<String>,
+    /// The release that the submission has begun, or else the one that is still running.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<ReleaseName>,
+}
+
+/// Names a release. Its stack has the same owner as the jobs that were changed.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ReleaseName {
+    pub stack: String,
+    pub number: u64,
 }
 
 /// The result of submitting several jobs, as in `covey run FILE FILE`.
@@ -34,12 +45,19 @@ pub struct SubmittedAll {
     /// What the user should know about the submission, such as volumes that covey has added.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The release that the submission has begun, or else the one that is still running.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<ReleaseName>,
 }
 
 impl SubmittedAll {
-    /// Returns the result of the only job, with the notes of the submission.
+    /// Returns the result of the only job, with the notes and the release of the submission.
     pub fn into_only_job(self) -> Submitted {
-        Submitted { notes: self.notes, ..self.jobs.into_iter().next().unwrap_or_default() }
+        Submitted {
+            notes: self.notes,
+            release: self.release,
+            ..self.jobs.into_iter().next().unwrap_or_default()
+        }
     }
 }
 
@@ -62,6 +80,9 @@ pub struct Changed {
     pub pinned: bool,
     /// False if the job was already in the requested state.
     pub changed: bool,
+    /// The release that the change has begun.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<ReleaseName>,
 }
 
 /// The result of starting several jobs.

@@ -44,6 +44,12 @@ pub struct JobSummary {
     /// The stack that the job belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
+    /// The release that the job's stack is on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<u64>,
+    /// A release of the job's stack that has failed or was rolled back, unless a later one is done.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_release: Option<u64>,
     /// The number of tasks that a user has stopped individually.
     #[serde(skip_serializing_if = "model::is_default")]
     pub stopped: u32,
@@ -127,23 +133,6 @@ impl JobState {
         JobState::Finished,
         JobState::Succeeded,
     ];
-}
-
-/// An item of `covey stack ls`, which the CLI computes from the list of jobs.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StackSummary {
-    pub name: String,
-    pub owner: String,
-    /// The state of the job in the stack that most needs attention.
-    pub state: OpenEnum<JobState>,
-    /// The desired number of tasks across the stack's jobs.
-    pub count: u32,
-    pub running: u32,
-    pub jobs: Vec<String>,
-    /// The published ports of the stack's jobs.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub published: Vec<String>,
 }
 
 /// `covey show`: one job with its versions and tasks.

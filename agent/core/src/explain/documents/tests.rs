@@ -174,6 +174,8 @@ fn job_row(kind: Kind) -> JobSummary {
         urls: vec!["https://example.org".into()],
         cell_addresses: vec!["web:80".into()],
         stack: None,
+        release: None,
+        failed_release: None,
         pending: 1,
         stopped: 0,
         pruned: false,

@@ -1,7 +1,7 @@
 //! The problems of one job: at most one of each kind, however many tasks it affects.
 
 use api::{documents::mirrors::MirrorState, observe::summary::Condition};
-use ledger::UpdateState;
+use ledger::{Ledger, UpdateState};
 use model::{
     ids::JobKey,
     job::Band,
@@ -63,17 +63,21 @@ struct Job<'a> {
 
 /// Returns the problems of a job. Tasks that were lost with their node are reported under the node's problem
 /// instead.
-pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
-    if census.wanted.record.stopped || census.wanted.record.summary.is_some() {
-        return Vec::new();
-    }
+pub(crate) fn of_job(census: &Census<'_>, view: &View, ledger: &Ledger, now: Now) -> Vec<Found> {
+    let record = &census.wanted.record;
     let job = Job { census, key: &census.wanted.key, view, now };
+    // A rollback prunes a job that the release had added, and the failure must still be listed.
+    let release = job.failed_release(ledger).filter(|_| !record.stopped || record.pruned);
+    if record.stopped || record.summary.is_some() {
+        return Vec::from_iter(release);
+    }
     if let Err(why) = &census.wanted.job {
         let mut found = job.problem(ProblemKind::Pending, format!("its job file cannot be read: {why}"));
         found.fix(format!("covey job history {}", job.key), "lists the versions that it can roll back to");
         return vec![found.broken()];
     }
-    let update = job.update().or_else(|| job.not_replaced());
+    let is_reported = release.is_some() && record.open_update().is_none();
+    let update = job.update().filter(|_| !is_reported).or_else(|| job.not_replaced());
     let update = job.lacks_published_port().or(update);
     let restarting = job.restarting();
     // A task that keeps restarting is not listed a second time for not being ready.
@@ -91,6 +95,7 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
         unhealthy,
         restarting,
         update,
+        release,
     ];
     all.into_iter().chain(job.mirror_problems()).flatten().collect()
 }
@@ -606,6 +611,19 @@ impl Job<'_> {
         let mut found = self.problem(ProblemKind::UpdateFailed, cause);
         found.fix(format!("covey job history {}", self.key), "shows why; then run the corrected file");
         Some(found.broken())
+    }
+
+    /// Reports the release that this job has failed, until a later release of the stack is done.
+    fn failed_release(&self, ledger: &Ledger) -> Option<Found> {
+        let stack = self.key.sibling(self.census.wanted.record.stored().stack()?);
+        let release = ledger.stacks.get(&stack)?.failed_release()?;
+        let failure = release.failure.as_ref().filter(|failure| failure.job == self.key.name)?;
+        let mut found = self.problem(ProblemKind::UpdateFailed, release.headline(&stack.name));
+        found.problem.since_ms = Some(release.ended_ms.unwrap_or(release.at_ms));
+        found.problem.index = failure.index;
+        found.fix(format!("covey why {}", self.key), "shows the failure, and what became of the other jobs");
+        found.fix(format!("covey stack history {stack}"), "lists the releases");
+        Some(found)
     }
 
     fn update(&self) -> Option<Found> {

@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
+use api::JobName;
 use clap::{Args, Subcommand};
+
+use crate::args::values::names::parse_job;
 
 // No doc comment: clap would show it in place of the command's description.
 #[derive(Debug, Clone, Default, Args)]
@@ -30,4 +33,22 @@ pub(crate) enum Stack {
     /// List stacks: the jobs of Compose files, and others with the key `stack`
     #[command(after_help = "Example: covey stack ls      and for its jobs: covey ps -l stack=shop")]
     Ls,
+    /// Show a stack's latest release and its jobs
+    ///
+    /// For a release that failed, shows the cause and what the rollback did with each job.
+    #[command(after_help = "Examples:\n  covey stack show shop\n  covey stack show shop 4")]
+    Show {
+        /// Name of the stack [default: the stack of compose.yaml]
+        #[arg(value_parser = parse_job)]
+        stack: Option<JobName>,
+        /// Number of the release [default: the latest]
+        release: Option<u64>,
+    },
+    /// List a stack's releases, newest first
+    #[command(after_help = "Example: covey stack history shop")]
+    History {
+        /// Name of the stack [default: the stack of compose.yaml]
+        #[arg(value_parser = parse_job)]
+        stack: Option<JobName>,
+    },
 }

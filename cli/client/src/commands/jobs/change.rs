@@ -147,7 +147,8 @@ pub(crate) async fn scale(args: Scale, session: &Session) -> Result<(), Failure>
             false => format!("{target} already has {tasks}"),
         })?;
     }
-    outcomes.finish(Goal::Ready, args.wait).await
+    let wait = outcomes.follow_releases(args.wait).await?;
+    outcomes.finish(Goal::Ready, wait).await
 }
 
 /// Runs `covey scale … auto`. A job with a fixed count is an error only if the user has named it.
@@ -171,7 +172,8 @@ async fn unpin(mut resolved: Resolved, args: Scale, session: &Session) -> Result
             false => format!("{target} already scales with its load"),
         })?;
     }
-    outcomes.finish(Goal::Ready, args.wait).await
+    let wait = outcomes.follow_releases(args.wait).await?;
+    outcomes.finish(Goal::Ready, wait).await
 }
 
 /// Leaves out the jobs of stacks and selectors that keep data. A new task of a database would start with an empty

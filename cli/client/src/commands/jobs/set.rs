@@ -74,20 +74,21 @@ pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
         outcomes.add(&target, response, |done: &Submitted| report(&target.to_string(), done))?;
         awaited.push(wait::Target::of(&job, target.job, submitted.version));
     }
-    if !args.wait.wait || !outcomes.all_accepted() {
-        return outcomes.finish(Goal::Ready, args.wait).await;
+    let waiting = outcomes.follow_releases(args.wait).await?;
+    if !waiting.wait || !outcomes.all_accepted() {
+        return outcomes.finish(Goal::Ready, waiting).await;
     }
     // Wait for the submitted versions, so that an automatic rollback counts as a failure.
     if resolved.single().is_some() {
-        return wait::until_settled(awaited, args.wait.timeout, session).await;
+        return wait::until_settled(awaited, waiting.timeout, session).await;
     }
     let began = Instant::now();
     let mut settled = Vec::new();
     for target in awaited {
-        let timeout = args.wait.timeout.map(|timeout| time_left(timeout, began.elapsed()));
+        let timeout = waiting.timeout.map(|timeout| time_left(timeout, began.elapsed()));
         settled.push(wait::settle(target, timeout, session).await?);
     }
-    let timeout = args.wait.timeout.map(|timeout| time_left(timeout, began.elapsed()));
+    let timeout = waiting.timeout.map(|timeout| time_left(timeout, began.elapsed()));
     wait::announce(&settled, timeout, session).await?;
     outcomes.finish(Goal::Ready, WaitOptions::default()).await
 }
@@ -112,7 +113,8 @@ async fn submit_together(
     let call = calls::RunAll { jobs, force, rerun: false, ..first.clone() };
     let submitted = session.read(call).await?;
     print_notes(&submitted.notes);
-    Ok(submitted.jobs)
+    let with_release = |job: Submitted| Submitted { release: submitted.release.clone(), ..job };
+    Ok(submitted.jobs.iter().cloned().map(with_release).collect())
 }
 
 /// Prints what setting these values would change.

@@ -1,16 +1,8 @@
-//! `covey stack`, and what `covey run` does before it submits a Compose file.
+//! What `covey run` does before it submits a Compose file.
 
-use std::collections::BTreeMap;
-
-use api::{
-    JobName, calls,
-    documents::{
-        List,
-        job::{JobState, JobSummary, StackSummary},
-    },
-};
+use api::{JobName, calls};
 use compose::Predecessor;
-use model::{error::ErrorCode, job::stack::STACK_LABEL};
+use model::error::ErrorCode;
 use serde_json::{Value, json};
 
 use super::update;
@@ -101,12 +93,6 @@ async fn stop_predecessors(
     Ok(())
 }
 
-pub(crate) async fn list(session: &Session) -> Result<(), Failure> {
-    let List { as_of, coverage, items } = session.read(calls::ListJobs {}).await?;
-    let items = stacks(items);
-    session.out.print(&json!(List { as_of, coverage, items }), output::stacks)
-}
-
 /// Deletes the secrets that a stack's file has set. This comes before the removal of its jobs, so that the command can be
 /// repeated after a failure.
 pub(super) async fn remove_secrets(stack: &JobName, session: &Session) -> Result<(), Failure> {
@@ -150,31 +136,4 @@ pub(super) async fn remove_leftover_volumes(
     let owner = stack.owner.as_deref().unwrap_or(current_user());
     let document = json!({"name": stack.name, "owner": owner, "jobs": [], "changed": true});
     session.out.print_either(&document, &removed.iter().map(output::volumes_removed).collect::<String>())
-}
-
-fn stacks(jobs: Vec<JobSummary>) -> Vec<StackSummary> {
-    use JobState::*;
-    let mut by_stack = BTreeMap::<_, Vec<JobSummary>>::new();
-    // Skip scheduled runs, which are handled together with their job.
-    for job in jobs.into_iter().filter(|job| !job.name.contains('.')) {
-        let Some(stack) = job.labels.get(STACK_LABEL) else { continue };
-        by_stack.entry((job.owner.clone(), stack.clone())).or_default().push(job);
-    }
-    let summary = |((owner, name), jobs): ((String, String), Vec<JobSummary>)| {
-        let state =
-            JobState::BY_URGENCY.into_iter().find(|state| jobs.iter().any(|job| job.state.is(*state)));
-        let active = || {
-            jobs.iter().filter(|job| ![Stopped, Finished, Succeeded].iter().any(|state| job.state.is(*state)))
-        };
-        StackSummary {
-            name,
-            owner,
-            state: state.unwrap_or(Running).into(),
-            count: active().map(|job| job.count).sum(),
-            running: active().map(|job| job.running).sum(),
-            jobs: jobs.iter().map(|job| job.name.clone()).collect(),
-            published: jobs.iter().flat_map(|job| job.published.clone()).collect(),
-        }
-    };
-    by_stack.into_iter().map(summary).collect()
 }

@@ -11,7 +11,7 @@ use api::{
     JobName, calls,
     documents::{
         domains::{CertificateState, DomainRoute},
-        job::JobDetails,
+        job::{JobDetails, JobState},
         node::Node,
     },
 };
@@ -27,7 +27,9 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use self::{
+    diagnosis::AwaitedVersion,
     estimate::{Estimate, Tally},
+    excerpt::Runs,
     progress::{Ports, Progress, UnreadyTask, Verdict},
 };
 use super::goal::time_left;
@@ -99,9 +101,10 @@ pub(super) async fn settle(
     let ports_timeout = if timeout.is_some() { Duration::MAX } else { CLOSED_PORTS_TIMEOUT };
     let mut settling = Settling::new(ports_timeout);
     let goal = async || -> Result<Step, Failure> { settling.check(&target, &waiter, session).await };
+    let awaited = [AwaitedVersion { job: name.clone(), version: target.version }];
     let ended = tokio::select! {
         ended = waiter.until(timeout, goal) => ended,
-        () = diagnosis::until_certain(name, target.version, session), if target.kind == Kind::Service => Ok(None),
+        _ = diagnosis::until_certain(&awaited, session), if target.kind == Kind::Service => Ok(None),
     };
     waiter.clear();
     let late = ended?;
@@ -115,6 +118,31 @@ pub(super) async fn settle(
         }
         last => Err(unsettled(&target, last, late, session).await),
     }
+}
+
+/// Explains why a version has not settled during a release. `index` is the task whose log is shown if the job has no tasks left.
+pub(crate) async fn explain(
+    awaited: AwaitedVersion,
+    index: u32,
+    late: Option<String>,
+    session: &Session,
+) -> Failure {
+    let AwaitedVersion { job: name, version } = awaited;
+    let Some(details) = session.try_read(calls::ShowJob { job: name.clone() }).await else {
+        return unsettled(&Target::batch(name, version), None, late, session).await;
+    };
+    if details.job.state.is(JobState::Stopped) {
+        let mut message = format!("{name} did not settle, and was stopped");
+        let log = excerpt::last_lines(&name, index, &Runs::of(&details, None, version), session).await;
+        message.extend(log.map(|log| format!("\n  last lines of the log of {name}/{index}:{log}")));
+        return Failure::Unsettled { message, hint: format!("`covey logs {name}` shows its whole log") };
+    }
+    let target = match Job::from_document(&details.document) {
+        Ok(job) => Target::of(&job, name, version),
+        Err(_) => Target::without_definition(&details, name),
+    };
+    let progress = Progress::of(&details, &target);
+    unsettled(&target, Some((json!(details), progress)), late, session).await
 }
 
 async fn unsettled(

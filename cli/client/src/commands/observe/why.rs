@@ -13,7 +13,10 @@ use serde_json::{Value, json};
 
 use crate::{
     args::{self, values::names::Target},
-    commands::jobs::{targets, wait::diagnosis},
+    commands::{
+        jobs::{targets, wait::diagnosis},
+        stacks,
+    },
     document,
     failure::Failure,
     output,
@@ -30,13 +33,20 @@ pub(crate) async fn why(args: args::observe::why::Why, session: &Session) -> Res
             .await;
     }
     let resolved = targets::resolve(&args.targets, session).await?;
+    let releases = stacks::failed_releases(&resolved, session).await;
+    let mut sections: Vec<String> = releases.iter().map(output::stacks::outcome).collect();
+    let with_releases = |mut document: Value| {
+        if let Some(fields) = document.as_object_mut().filter(|_| !releases.is_empty()) {
+            fields.insert("failed_releases".to_owned(), json!(releases));
+        }
+        document
+    };
     if let Some(target) = resolved.single() {
         let document = ask(target, session).await?;
-        let text = describe(target, &document, session).await?;
-        return session.out.print(&document, |_: &Value| text);
+        sections.push(describe(target, &document, session).await?);
+        return session.out.print(&with_releases(document), |_: &Value| sections.join("\n"));
     }
     let mut items = Vec::new();
-    let mut sections = Vec::new();
     for target in resolved.targets() {
         let mut document = ask(target, session).await?;
         sections.push(format!("{target}:\n{}", describe(target, &document, session).await?));
@@ -45,7 +55,7 @@ pub(crate) async fn why(args: args::observe::why::Why, session: &Session) -> Res
         }
         items.push(document);
     }
-    session.out.print_either(&json!({"items": items}), &sections.join("\n"))
+    session.out.print_either(&with_releases(json!({"items": items})), &sections.join("\n"))
 }
 
 async fn ask(target: &Target, session: &Session) -> Result<Value, Failure> {

@@ -2,16 +2,13 @@
 
 use std::time::SystemTime;
 
-use api::documents::{
-    List,
-    job::{JobDetails, JobState, JobSummary, ScalingStatus, StackSummary},
-};
+use api::documents::job::{JobDetails, JobState, JobSummary, ScalingStatus};
 use ledger::{Origin, UpdateState};
 use model::job::domain::Route;
 
 use crate::output::{
-    counted, full_name, joined, notes, pairs, printable,
-    table::{RowStyle, Table, paragraph},
+    counted, full_name, joined, pairs, printable,
+    table::{RowStyle, paragraph},
     tasks::task::task_table,
     text,
     volumes::mirrors,
@@ -27,19 +24,6 @@ fn route_text(route: &Route) -> String {
     let port = route.port.as_ref().map(|port| format!("={port}")).unwrap_or_default();
     let settings = route.settings().join(", ");
     if settings.is_empty() { format!("{route}{port}") } else { format!("{route}{port} ({settings})") }
-}
-
-pub(crate) fn stacks(list: &List<StackSummary>) -> String {
-    let has_ports = list.items.iter().any(|stack| !stack.published.is_empty());
-    let table = Table::new(&list.items)
-        .style(|stack| RowStyle::of_job(&stack.state))
-        .column("NAME", |stack| full_name(&stack.owner, &stack.name, None))
-        .column("STATE", |stack| text(&stack.state))
-        .column(">JOBS", |stack| text(stack.jobs.len()))
-        .column(">COUNT", |stack| text(stack.count))
-        .column(">RUNNING", |stack| text(stack.running))
-        .column_if(has_ports, "PUBLISHED", |stack| joined(&stack.published, " "));
-    table.render("no stacks; `covey run compose.yaml` creates one") + &notes(&list.coverage)
 }
 
 /// Formats a job's state, including individually stopped tasks: `running, 1 task stopped`.

@@ -13,6 +13,7 @@ use crate::output::{
     full_name,
     grid::cut,
     hidden_note, notes,
+    stacks::failure_notes,
     table::{RowStyle, Table, WIDTH, paragraph},
     text,
     units::age,
@@ -57,6 +58,7 @@ pub(crate) fn jobs(list: &List<JobSummary>, options: ListOptions) -> String {
     let ways = "`covey ps --all` lists them, `covey rm JOB` removes one";
     table(&shown, options, widths).render(none)
         + &long_urls
+        + &failure_notes(&shown)
         + &hidden_note("job", hidden.len(), failed, ways)
         + &notes(&list.coverage)
 }

@@ -1,13 +1,19 @@
 //! Collects and prints the results of one change to each of several targets.
 
+use std::{collections::BTreeMap, time::Instant};
+
+use api::{JobName, documents::change::Changed};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::{
     args::{jobs::wait_options::WaitOptions, values::names::Target},
-    commands::jobs::{
-        goal::{Goal, wait_for},
-        targets::Resolved,
+    commands::{
+        jobs::{
+            goal::{Goal, time_left, wait_for},
+            targets::Resolved,
+        },
+        stacks,
     },
     document,
     failure::Failure,
@@ -58,6 +64,27 @@ impl<'a> Outcomes<'a> {
 
     pub(crate) fn all_accepted(&self) -> bool {
         self.rejected == 0
+    }
+
+    /// Names the releases that the changes have begun, and waits for them if the user asked for it. Returns `wait` with the time
+    /// that is left.
+    pub(crate) async fn follow_releases(&self, wait: WaitOptions) -> Result<WaitOptions, Failure> {
+        // The last release of a stack includes the changes of the earlier ones.
+        let mut latest = BTreeMap::<(String, String), u64>::new();
+        for done in &self.documents {
+            let Changed { owner, release, .. } = document::read(done)?;
+            latest.extend(release.map(|release| ((owner, release.stack), release.number)));
+        }
+        let began = Instant::now();
+        let remaining = || wait.timeout.map(|timeout| time_left(timeout, began.elapsed()));
+        for ((owner, name), number) in latest {
+            let stack = JobName { owner: Some(owner).filter(|owner| owner != current_user()), name };
+            self.session.out.print_unless_json(&printable(&format!("release {number} of {stack}")))?;
+            if wait.wait && self.all_accepted() {
+                stacks::wait::until_ended(&stack, number, remaining(), self.session).await?;
+            }
+        }
+        Ok(WaitOptions { wait: wait.wait, timeout: remaining() })
     }
 
     /// Waits if the user asked for it, and prints the JSON document.

@@ -38,6 +38,11 @@ pub(crate) fn default_files() -> Result<Vec<String>, Failure> {
     find_files("name a file (`covey run` also takes an image)")
 }
 
+/// Like [`default_files`], for a command that takes the name of a stack.
+pub(crate) fn files_of_default_stack() -> Result<Vec<String>, Failure> {
+    find_files("name a stack")
+}
+
 /// `advice` tells the user what to do if there is no file.
 fn find_files(advice: &str) -> Result<Vec<String>, Failure> {
     if let Some(files) = env::var("COMPOSE_FILE").ok().filter(|files| !files.is_empty()) {

@@ -21,30 +21,41 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const CONFIRMATION_TIME: Duration = Duration::from_secs(15);
 
 /// Returns the diagnoses of one version of a job, or none if the cell does not respond.
-pub(super) async fn of_version(job: &JobName, version: u64, session: &Session) -> Vec<Diagnosis> {
+pub(crate) async fn of_version(job: &JobName, version: u64, session: &Session) -> Vec<Diagnosis> {
     let request = session.read(calls::ExplainJob { job: job.clone() });
     let Ok(Ok(why)) = timeout(REQUEST_TIMEOUT, request).await else { return Vec::new() };
     why.diagnoses.into_iter().filter(|diagnosis| diagnosis.version == version).collect()
 }
 
-/// Completes once the same task has had a persistent failure for `CONFIRMATION_TIME`.
-pub(super) async fn until_certain(job: &JobName, version: u64, session: &Session) {
-    let failing = async || -> Vec<u32> {
-        let diagnoses = of_version(job, version, session).await;
-        diagnoses.into_iter().filter(|it| it.persistent).flat_map(|it| it.indexes).collect()
-    };
+/// A version of a job that a command waits for.
+#[derive(Clone)]
+pub(crate) struct AwaitedVersion {
+    pub(crate) job: JobName,
+    pub(crate) version: u64,
+}
+
+/// Returns one of the versions once the same task has had a persistent failure for `CONFIRMATION_TIME`.
+pub(crate) async fn until_certain(versions: &[AwaitedVersion], session: &Session) -> AwaitedVersion {
     let begun = Instant::now();
     loop {
         sleep(MIN_POLL_INTERVAL.max(begun.elapsed() / 8)).await;
-        let suspects = failing().await;
-        if suspects.is_empty() {
-            continue;
-        }
-        sleep(CONFIRMATION_TIME).await;
-        if failing().await.iter().any(|index| suspects.contains(index)) {
-            return;
+        for awaited in versions {
+            let suspects = persistent_failures(awaited, session).await;
+            if suspects.is_empty() {
+                continue;
+            }
+            sleep(CONFIRMATION_TIME).await;
+            if persistent_failures(awaited, session).await.iter().any(|index| suspects.contains(index)) {
+                return awaited.clone();
+            }
         }
     }
+}
+
+/// Returns the indexes of the tasks that are unlikely to become ready.
+async fn persistent_failures(awaited: &AwaitedVersion, session: &Session) -> Vec<u32> {
+    let diagnoses = of_version(&awaited.job, awaited.version, session).await;
+    diagnoses.into_iter().filter(|it| it.persistent).flat_map(|it| it.indexes).collect()
 }
 
 /// Returns the text of the diagnoses, each with the last lines that its first task has logged.

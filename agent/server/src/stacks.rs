@@ -1,0 +1,152 @@
+//! Requests that show stacks and their releases.
+
+use std::collections::BTreeMap;
+
+use agent_core::{explain::documents::Seen, place::RolloutStatus};
+use api::{
+    calls,
+    documents::{
+        Single,
+        change::ReleaseName,
+        stack::{ReleaseFailure, ReleaseItem, StackDetails},
+    },
+};
+use host::clock::rfc3339;
+use ledger::{
+    Ledger,
+    stacks::{Release, ReleaseState, Stack, StackKey},
+};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::{JobKey, Principal},
+};
+
+use crate::request::{
+    context::Context,
+    read::{Query, ReadHandler, list},
+};
+
+impl ReadHandler for calls::ShowStack {
+    type State = ();
+
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let key = cx.key(&self.stack);
+        let reader = cx.stamp.principal.clone();
+        let number = self.release;
+        let members: Vec<JobKey> = cx.ledger().members(&key).map(|(job, _)| job.clone()).collect();
+        Query::from_state(move |core| {
+            let jobs = members.iter().filter_map(|job| core.job(job)).collect();
+            let mut waiting = BTreeMap::new();
+            for job in &members {
+                if let Some(RolloutStatus::InProgress(why)) = core.rollout_status(job) {
+                    waiting.insert(job.name.clone(), why);
+                }
+            }
+            Box::new(move |seen, coverage| {
+                let stack = readable_stack(&seen.ledger, &reader, &key)?;
+                let release = number.map_or(stack.latest(), |number| stack.release(number));
+                let release = release.ok_or_else(|| no_release(seen, &key))?;
+                let has_returned =
+                    |job: &String| release.open_rollback().is_some_and(|it| it.outcomes.contains_key(job));
+                let is_running = release.state == ReleaseState::Running;
+                waiting.retain(|job, _| is_running && release.changed.contains(job) || has_returned(job));
+                let document = StackDetails {
+                    release: describe(release, &key, &reader),
+                    last_done: stack.last_done().map(|done| done.number),
+                    name: key.name,
+                    owner: key.owner,
+                    jobs,
+                    waiting,
+                };
+                Ok(Single { coverage, document })
+            })
+        })
+    }
+}
+
+impl ReadHandler for calls::ListReleases {
+    type State = ();
+
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let key = cx.key(&self.stack);
+        let reader = cx.stamp.principal.clone();
+        Query::from_ledger(move |seen, coverage| {
+            let releases = readable_stack(&seen.ledger, &reader, &key)?.releases.iter().rev();
+            Ok(list(seen, coverage, releases.map(|release| describe(release, &key, &reader)).collect()))
+        })
+    }
+}
+
+/// The access check has covered the stack's owner, but not the limit of an API token (PROTOCOL stack-limit).
+fn readable_stack<'a>(ledger: &'a Ledger, reader: &Principal, key: &StackKey) -> Result<&'a Stack, Refusal> {
+    if ledger.stack_limit(reader).is_some_and(|limit| limit != key.name) {
+        return Err(ledger.outside_limit(reader, format!("the stack {key}")));
+    }
+    match ledger.stacks.get(key).filter(|stack| !stack.releases.is_empty()) {
+        Some(stack) => Ok(stack),
+        None if ledger.has_releases() => {
+            Err(Refusal::not_found(format!("there is no stack {key}"), "`covey stack ls` lists the stacks"))
+        }
+        None => Err(Refusal::conflict(
+            "the cell records no releases until its upgrade is finished",
+            "`covey cell upgrade` shows the state of the upgrade",
+        )),
+    }
+}
+
+fn no_release(seen: &Seen, key: &StackKey) -> Refusal {
+    // Without a placer, the ledger may lack the newest release.
+    let code = if seen.stale { ErrorCode::NoQuorum } else { ErrorCode::NotFound };
+    let hint = format!("`covey stack history {key}` lists its releases");
+    Refusal::new(code, format!("{key} has no such release"), Some(&hint))
+}
+
+fn describe(release: &Release, key: &StackKey, reader: &Principal) -> ReleaseItem {
+    let name = if key.owner == reader.owner() { key.name.clone() } else { key.to_string() };
+    let mut edited = BTreeMap::<String, Vec<String>>::new();
+    for edit in &release.edits {
+        edited.entry(edit.job.clone()).or_default().push(edit.path.join("."));
+    }
+    let outcomes = release.rollback.iter().flat_map(|rollback| &rollback.outcomes);
+    ReleaseItem {
+        release: release.number,
+        state: release.state.into(),
+        kind: release.kind.into(),
+        by: release.by.as_ref().map(|by| by.name().to_owned()),
+        time: rfc3339(release.at_ms),
+        ended: release.ended_ms.map(rfc3339),
+        message: release.message.clone(),
+        commit: release.commit.clone(),
+        has_source: release.source.is_some(),
+        versions: release.jobs.iter().map(|(name, job)| (name.clone(), job.version.number)).collect(),
+        changed: release.changed.iter().cloned().collect(),
+        edited,
+        failure: release.failure.as_ref().map(|failure| ReleaseFailure {
+            job: failure.job.clone(),
+            index: failure.index,
+            cause: failure.cause.text(),
+        }),
+        rolled_back_to: release.rollback.as_ref().map(|rollback| rollback.to),
+        outcomes: outcomes.map(|(job, outcome)| (job.clone(), (*outcome).into())).collect(),
+        summary: release.change_text(),
+        explanation: release.outcome_sentences(&name),
+    }
+}
+
+/// Returns the release that this request has begun in the stack of a job. `before` is the ledger before the proposal.
+pub(crate) fn begun_release(cx: &Context<'_>, before: &Ledger, job: &JobKey) -> Option<ReleaseName> {
+    let now = cx.ledger();
+    let key = now.stack_of(job)?;
+    let latest = now.stacks.get(&key)?.latest()?;
+    let earlier = before.stacks.get(&key).and_then(|stack| stack.release(latest.number));
+    // A repeated request began its release in an earlier attempt.
+    let is_own = earlier.is_none() || before.previous_answer(&cx.stamp).is_some();
+    is_own.then_some(ReleaseName { stack: key.name, number: latest.number })
+}
+
+/// Returns the release that is still running in the stack of a job.
+pub(crate) fn running_release(ledger: &Ledger, job: &JobKey) -> Option<ReleaseName> {
+    let key = ledger.stack_of(job)?;
+    let latest = ledger.stacks.get(&key)?.latest().filter(|it| it.state == ReleaseState::Running)?;
+    Some(ReleaseName { stack: key.name, number: latest.number })
+}

@@ -1,0 +1,122 @@
+//! Stacks and their releases (`covey stack`).
+
+use std::{collections::BTreeSet, time::SystemTime};
+
+use api::documents::{
+    List, Single,
+    job::JobSummary,
+    stack::{ReleaseItem, StackDetails, StackSummary},
+};
+use ledger::stacks::ReleaseState;
+
+use super::{
+    ListOptions, full_name,
+    jobs::list::jobs,
+    joined, list_of, notes, optional, printable,
+    table::{RowStyle, Table, paragraph},
+    text,
+    units::age,
+};
+
+pub(crate) fn list(list: &List<StackSummary>) -> String {
+    let has_ports = list.items.iter().any(|stack| !stack.published.is_empty());
+    let table = Table::new(&list.items)
+        .style(|stack| RowStyle::of_job(&stack.state))
+        .column("NAME", |stack| full_name(&stack.owner, &stack.name, None))
+        .column("STATE", |stack| text(&stack.state))
+        .column(">RELEASE", |stack| optional(stack.release))
+        .column(">JOBS", |stack| text(stack.jobs.len()))
+        .column(">COUNT", |stack| text(stack.count))
+        .column(">RUNNING", |stack| text(stack.running))
+        .column_if(has_ports, "PUBLISHED", |stack| joined(&stack.published, " "));
+    let mut lines = table.render("no stacks; `covey run compose.yaml` creates one");
+    for stack in &list.items {
+        let name = full_name(&stack.owner, &stack.name, None);
+        lines.extend(stack.failed_release.map(|failed| failure_note(&name, failed, stack.release)));
+    }
+    lines + &notes(&list.coverage)
+}
+
+/// Returns a note for each stack of these jobs whose last release has failed.
+pub(super) fn failure_notes(jobs: &[&JobSummary]) -> String {
+    let note = |job: &JobSummary| {
+        let stack = full_name(&job.owner, job.stack.as_ref()?, None);
+        Some(failure_note(&stack, job.failed_release?, job.release))
+    };
+    let distinct: BTreeSet<String> = jobs.iter().copied().filter_map(note).collect();
+    distinct.into_iter().collect()
+}
+
+fn failure_note(stack: &str, failed: u64, current: Option<u64>) -> String {
+    let rollback = if current.is_some_and(|current| current < failed) { " and was rolled back" } else { "" };
+    let hint = format!("`covey stack show {stack} {failed}` says why");
+    paragraph(&format!("note: release {failed} of {stack} failed{rollback}; {hint}"))
+}
+
+/// Says what a release has changed, why it has failed, and what its rollback has done.
+pub(crate) fn outcome(release: &ReleaseItem) -> String {
+    release.explanation.iter().map(|sentence| paragraph(&printable(sentence))).collect()
+}
+
+pub(crate) fn details(stack: &Single<StackDetails>, now: SystemTime) -> String {
+    let StackDetails { release, waiting, .. } = &stack.document;
+    let mut lines = outcome(release);
+    let by = release.by.as_ref().map(|by| format!(" by {}", text(by))).unwrap_or_default();
+    lines += &format!("created {}{by}\n", age(&release.time, now));
+    for (label, value) in [("message", &release.message), ("commit", &release.commit)] {
+        lines.extend(value.as_ref().map(|value| paragraph(&format!("{label}: {}", printable(value)))));
+    }
+    for (job, keys) in &release.edited {
+        lines += &paragraph(&format!("changed outside the file, in {}: {}", text(job), joined(keys, ", ")));
+    }
+    for (job, why) in waiting {
+        lines += &paragraph(&format!("waiting for {}: {}", text(job), text(why)));
+    }
+    let mut members = stack.document.jobs.clone();
+    for job in &mut members {
+        // The failure of this release is explained above.
+        job.failed_release.take_if(|failed| *failed == release.release);
+    }
+    let members = List { coverage: stack.coverage.clone(), ..list_of(members) };
+    lines + "\n" + &jobs(&members, ListOptions { all: true, wide: false, now })
+}
+
+pub(crate) fn history(list: &List<ReleaseItem>, now: SystemTime) -> String {
+    let style = |item: &ReleaseItem| match item.state.known() {
+        Some(ReleaseState::RolledBack | ReleaseState::Failed) => RowStyle::Error,
+        Some(ReleaseState::Running) => RowStyle::InProgress,
+        Some(ReleaseState::Superseded) => RowStyle::Done,
+        Some(ReleaseState::Done) | None => RowStyle::Plain,
+    };
+    let has_commits = list.items.iter().any(|item| item.commit.is_some());
+    let mut lines = Table::fitting(&list.items, false)
+        .style(style)
+        .column("RELEASE", |item| text(item.release))
+        .column("STATE", |item| text(&item.state).replace('_', " "))
+        .column("CREATED", |item| age(&item.time, now))
+        .column("BY", |item| optional(item.by.as_ref()))
+        .column_if(has_commits, "COMMIT", |item| format!("{:.8}", optional(item.commit.as_ref())))
+        .column("DESCRIPTION", |item| text(item.message.as_ref().unwrap_or(&item.summary)))
+        .render("no releases");
+    for item in list.items.iter().filter(|item| item.failure.is_some()) {
+        lines.extend(item.explanation.first().map(|headline| paragraph(&printable(headline))));
+    }
+    lines + &notes(&list.coverage)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_release_is_noted_once_for_all_jobs_of_its_stack() {
+        let job = JobSummary {
+            stack: Some("shop".into()),
+            release: Some(3),
+            failed_release: Some(4),
+            ..JobSummary::default()
+        };
+        let note = "note: release 4 of shop failed and was rolled back; `covey stack show shop 4` says why\n";
+        assert_eq!(failure_notes(&[&job, &job, &JobSummary::default()]), note);
+    }
+}

@@ -1,0 +1,132 @@
+//! The output of `covey stack ls`, `show` and `history`.
+
+use std::collections::BTreeMap;
+
+use ledger::stacks::{Outcome, ReleaseKind, ReleaseState};
+use model::job::stack::STACK_LABEL;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    List, OpenEnum,
+    job::{JobState, JobSummary},
+};
+
+/// An item of `covey stack ls`.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct StackSummary {
+    pub name: String,
+    pub owner: String,
+    /// The state of the job in the stack that most needs attention.
+    pub state: OpenEnum<JobState>,
+    /// The desired number of tasks across the stack's jobs.
+    pub count: u32,
+    pub running: u32,
+    pub jobs: Vec<String>,
+    /// The published ports of the stack's jobs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<String>,
+    /// The release that the stack is on.
+    pub release: Option<u64>,
+    /// A release that has failed or was rolled back, unless a later one is done.
+    pub failed_release: Option<u64>,
+}
+
+impl StackSummary {
+    /// Groups a list of jobs by their stacks.
+    pub fn of_jobs(jobs: List<JobSummary>) -> List<StackSummary> {
+        let List { as_of, coverage, items } = jobs;
+        let mut by_stack = BTreeMap::<_, Vec<JobSummary>>::new();
+        // Skip scheduled runs, which are handled together with their job.
+        for job in items.into_iter().filter(|job| !job.name.contains('.')) {
+            let Some(stack) = job.labels.get(STACK_LABEL) else { continue };
+            by_stack.entry((job.owner.clone(), stack.clone())).or_default().push(job);
+        }
+        let items = by_stack.into_iter().map(|((owner, name), jobs)| StackSummary::new(owner, name, &jobs));
+        List { as_of, coverage, items: items.collect() }
+    }
+
+    fn new(owner: String, name: String, jobs: &[JobSummary]) -> StackSummary {
+        use JobState::*;
+        let state =
+            JobState::BY_URGENCY.into_iter().find(|state| jobs.iter().any(|job| job.state.is(*state)));
+        let active = || {
+            jobs.iter().filter(|job| ![Stopped, Finished, Succeeded].iter().any(|state| job.state.is(*state)))
+        };
+        StackSummary {
+            name,
+            owner,
+            state: state.unwrap_or(Running).into(),
+            count: active().map(|job| job.count).sum(),
+            running: active().map(|job| job.running).sum(),
+            jobs: jobs.iter().map(|job| job.name.clone()).collect(),
+            published: jobs.iter().flat_map(|job| job.published.clone()).collect(),
+            release: jobs.iter().find_map(|job| job.release),
+            failed_release: jobs.iter().find_map(|job| job.failed_release),
+        }
+    }
+}
+
+/// The output of `covey stack show`.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct StackDetails {
+    pub name: String,
+    pub owner: String,
+    /// The release that was asked for, or else the latest one.
+    pub release: ReleaseItem,
+    /// The newest release that is done, to which a failed release returns.
+    pub last_done: Option<u64>,
+    /// The stack's jobs as they are now.
+    pub jobs: Vec<JobSummary>,
+    /// The jobs for which a running release or its rollback waits, each with the reason.
+    pub waiting: BTreeMap<String, String>,
+}
+
+/// An item of `covey stack history`.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ReleaseItem {
+    /// The number of the release.
+    pub release: u64,
+    pub state: OpenEnum<ReleaseState>,
+    pub kind: OpenEnum<ReleaseKind>,
+    /// Who made the release.
+    pub by: Option<String>,
+    /// When the release began (RFC 3339).
+    pub time: String,
+    /// When the release ended (RFC 3339).
+    pub ended: Option<String>,
+    pub message: Option<String>,
+    /// The commit of the repository that the source was in.
+    pub commit: Option<String>,
+    /// Whether the cell keeps the Compose files of the release.
+    pub has_source: bool,
+    /// The version of each job, by the job's name.
+    pub versions: BTreeMap<String, u64>,
+    /// The jobs that had to start or restart tasks.
+    pub changed: Vec<String>,
+    /// The keys that were changed outside the source, by the job's name.
+    pub edited: BTreeMap<String, Vec<String>>,
+    pub failure: Option<ReleaseFailure>,
+    /// The release to which the stack returns or has returned.
+    pub rolled_back_to: Option<u64>,
+    /// What the rollback has done with each job.
+    pub outcomes: BTreeMap<String, OpenEnum<Outcome>>,
+    /// What the release has changed, in one line.
+    pub summary: String,
+    /// Sentences that describe the release, its failure and its rollback.
+    pub explanation: Vec<String>,
+}
+
+/// Why a release has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ReleaseFailure {
+    /// The name of the job that has failed the release.
+    pub job: String,
+    /// The task whose log shows the failure, if a single task is to blame.
+    pub index: Option<u32>,
+    pub cause: String,
+}
