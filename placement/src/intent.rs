@@ -491,9 +491,13 @@ impl DesiredJob {
         change_of(self.settled(index).map_or(&self.changes, |settled| &settled.changes), version, index)
     }
 
-    /// Whether the index has been released to a new version in which no task has passed its watch yet.
+    /// Whether the index has been released to a new version in which no task has passed its watch yet. A task that may have
+    /// converted its data does not count, because it must not restart as the old version (PROTOCOL no-downgrade).
     pub fn is_untried(&self, index: u32) -> bool {
-        let update = self.record.open_update().filter(|update| self.is_first_stage(update));
+        let update = self
+            .record
+            .open_update()
+            .filter(|update| self.is_first_stage(update) && !update.may_convert_data);
         update.is_some_and(|update| update.released.contains(&index)) && self.settled(index).is_none()
     }
 

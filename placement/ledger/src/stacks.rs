@@ -28,7 +28,8 @@ pub use self::{
     progress::{ReleaseStep, dependencies},
 };
 use crate::{
-    JobRecord, Ledger, SecretKey, StoredDocument, UnknownFields, UpdateCause, jobs::share::RECORD_BYTES,
+    JobRecord, Ledger, SecretKey, StoredDocument, UnknownFields, UpdateCause, UpdateState,
+    jobs::share::RECORD_BYTES,
 };
 
 /// Stacks are named like jobs: by an owner and a name.
@@ -297,6 +298,18 @@ impl JobRecord {
     /// Whether the job runs once, as a migration does. A rollback neither undoes nor repeats such a job.
     pub fn runs_once(&self) -> bool {
         self.is_batch() && self.schedule.is_none()
+    }
+
+    /// Whether a task has been given a new image that may be converting its data, and has not been ready yet. Only the job's own
+    /// update may interrupt it (PROTOCOL no-downgrade).
+    pub fn is_converting_data(&self) -> bool {
+        self.open_update().is_some_and(|update| {
+            update.may_convert_data
+                && update.state != UpdateState::Halted
+                && !update.released.is_empty()
+                && self.ready_version != Some(update.to)
+                && !self.stopped
+        })
     }
 }
 

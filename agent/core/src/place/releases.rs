@@ -123,6 +123,12 @@ impl Active {
             };
             is_busy && !self.is_overdue(rollback.progress_ms, limit_ms, now)
         };
+        let is_converting = |name: &String| {
+            self.ledger.jobs.get(&key.sibling(name)).is_some_and(|record| record.is_converting_data())
+        };
+        if !rollback.waiting.is_empty() && rollback.waiting.iter().all(is_converting) {
+            return None;
+        }
         let has_settled = !rollback.outcomes.iter().any(is_settling);
         has_settled.then_some(ReleaseStep::Return { handled: rollback.outcomes.len() })
     }

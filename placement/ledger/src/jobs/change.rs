@@ -127,7 +127,7 @@ impl Ledger {
                     ));
                 }
                 // Another index takes its place in the stage, so this one comes back with the old version.
-                if let Some(update) = &mut record.update {
+                if let Some(update) = record.update.as_mut().filter(|update| !update.may_convert_data) {
                     update.released.remove(&index);
                 }
                 !record.finished.contains_key(&index) && record.stopped_indexes.insert(index)

@@ -412,6 +412,19 @@ impl Ledger {
         self.members(key).filter(has_new_tasks).map(|(job, _)| job.name.clone()).collect()
     }
 
+    /// Lets an update that this entry has begun start from the image that was last ready. Tasks that restart before their turn
+    /// get the update's old version, which must be able to read their data (PROTOCOL no-downgrade).
+    fn keep_data_version(&mut self, at: &Context<'_>, job: &JobKey) {
+        let Some(old) = self.jobs.get(job).and_then(|record| record.rollback_target()) else { return };
+        let Some(kept) = self.version_to_keep(job, old.version, &old.document, &old.images) else { return };
+        let update = self.job_mut(job).and_then(|record| record.update.as_mut());
+        if let Some(update) = update.filter(|update| update.id == at.index) {
+            update.given_up.insert(update.from);
+            update.given_up.remove(&kept);
+            update.from = kept;
+        }
+    }
+
     /// Decides whether a job that this entry has changed waits for others (PROTOCOL release-order), and marks an update
     /// that may convert data.
     fn prepare_update(
@@ -421,6 +434,7 @@ impl Ledger {
         changed: &BTreeSet<String>,
         kind: ReleaseKind,
     ) {
+        self.keep_data_version(at, job);
         let Some(record) = self.jobs.get(job) else { return };
         let other = |name: &str| self.jobs.get(&job.sibling(name));
         let is_updated = |name: &String| {

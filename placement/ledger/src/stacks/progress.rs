@@ -130,13 +130,14 @@ impl Ledger {
     }
 
     /// Returns the jobs that no other waiting job depends on, and those whose change is still under way. Ends the rollback
-    /// if no job is left.
+    /// if no job is left. A job that may be converting its data waits until it is ready or its update has failed.
     fn return_next_jobs(&mut self, at: &Context<'_>, key: &StackKey) {
-        let Some(waiting) = self.waiting_jobs(key) else { return };
+        let Some(mut waiting) = self.waiting_jobs(key) else { return };
         if waiting.is_empty() {
             return self.end_rollback(at, key);
         }
         let record = |name: &String| self.jobs.get(&key.sibling(name)).filter(|record| !record.pruned);
+        waiting.retain(|name| !record(name).is_some_and(|it| it.is_converting_data()));
         let needed: BTreeSet<String> =
             waiting.iter().filter_map(record).flat_map(|it| dependencies(it)).collect();
         let is_under_way =
@@ -217,6 +218,9 @@ impl Ledger {
         let Some(released) = target.jobs.get(name) else {
             return self.prune_job(at, &job).ok().map(|_| Outcome::Stopped);
         };
+        if present.as_ref().is_some_and(|record| record.is_converting_data()) {
+            return Some(Outcome::KeptImage);
+        }
         let definition = stack.definition(target, name)?;
         if let Some(version) =
             self.version_to_keep(&job, released.version, &definition.document, &definition.images)
