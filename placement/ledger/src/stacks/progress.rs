@@ -5,7 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use model::ids::{JobKey, Version};
+use model::{
+    ids::{JobKey, Version},
+    job::{
+        Kind,
+        document::{StoredJob, set_count},
+    },
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -59,13 +65,17 @@ impl Ledger {
             ReleaseStep::Finish if release.awaits_tasks() => self.finish_release(at, key),
             ReleaseStep::Fail(failure) if release.failure.is_none() && release.awaits_tasks() => {
                 let job = key.sibling(&failure.job);
-                let earlier = stack.last_done().and_then(|done| done.jobs.get(&failure.job));
-                // Going back cannot help a job that was only scaled, restarted or stopped.
-                let rolls_back = self.jobs.get(&job).is_some_and(|record| {
-                    earlier.is_none_or(|earlier| earlier.version != record.version || record.runs_once())
-                        && !record.stopped
-                        && record.job().is_ok_and(|job| job.update.rollback)
-                });
+                let has_new_version = |name: &String| {
+                    let earlier = stack.last_done().and_then(|done| done.jobs.get(name));
+                    self.jobs.get(&key.sibling(name)).is_some_and(|record| {
+                        record.runs_once() || earlier.is_none_or(|earlier| earlier.version != record.version)
+                    })
+                };
+                // Going back cannot help if jobs were only scaled, restarted or stopped.
+                let rolls_back = release.changed.iter().any(has_new_version)
+                    && self.jobs.get(&job).is_some_and(|record| {
+                        !record.stopped && record.job().is_ok_and(|job| job.update.rollback)
+                    });
                 self.fail_release(at, &job, failure.clone(), rolls_back);
             }
             ReleaseStep::Return { handled }
@@ -267,9 +277,17 @@ impl Ledger {
 
     /// Restores the settings of a job, or creates it again. Returns whether the cell has accepted the definition.
     fn submit_definition(&mut self, at: &Context<'_>, job: &JobKey, definition: &Definition) -> bool {
+        let mut document = definition.document.value();
+        // A submission without a count would keep the present count.
+        if let Ok(earlier) = definition.document.job()
+            && earlier.kind != Kind::System
+            && !StoredJob::new(&document).has_count()
+        {
+            set_count(&mut document, earlier.count);
+        }
         let submission = Submission {
             job: job.clone(),
-            document: definition.document.value(),
+            document,
             images: definition.images.clone(),
             expect: Expect::Any,
             origin: self.jobs.get(job).and_then(|record| record.origin().cloned()),
