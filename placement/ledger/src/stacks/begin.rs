@@ -265,7 +265,10 @@ impl Ledger {
                 || new.edits != latest.edits
                 || !new.removed.is_subset(&latest.removed)
         };
-        latest.failure.is_some() || submitted.release.as_deref().is_some_and(has_other_inputs)
+        let cancels_removal = submitted.jobs.iter().any(|new| latest.removed.contains(&new.job.name));
+        latest.failure.is_some()
+            || cancels_removal
+            || submitted.release.as_deref().is_some_and(has_other_inputs)
     }
 
     /// Returns the jobs that have joined the stack, have left it, or have another definition or pinned count.
@@ -288,7 +291,8 @@ impl Ledger {
     fn begin_release(&mut self, at: &Context<'_>, key: &StackKey, change: Change<'_>) -> Result<(), Refusal> {
         let mut changed = self.jobs_with_new_tasks(key, change.before);
         let own_changes: BTreeSet<JobKey> = self.redefined_jobs(key, change.before).cloned().collect();
-        self.complete_rollback_at_once(at, key, change.submitted, &own_changes);
+        changed.extend(self.complete_rollback_at_once(at, key, change.submitted, &own_changes));
+        changed.extend(self.unfinished_steps(key, &changed));
 
         let mut stack = self.stacks.get(key).map(|stack| Stack::clone(stack)).unwrap_or_default();
         let jobs = self.store_definitions(key, &mut stack);
@@ -410,6 +414,15 @@ impl Ledger {
             is_awaited && !is_unchanged && !new.is_ended()
         };
         self.members(key).filter(has_new_tasks).map(|(job, _)| job.name.clone()).collect()
+    }
+
+    /// Returns the steps for which these jobs wait. A step may still run from a release that was rolled back, and its failure
+    /// must fail the release that waits for it.
+    fn unfinished_steps(&self, key: &StackKey, jobs: &BTreeSet<String>) -> Vec<String> {
+        let records = jobs.iter().filter_map(|name| self.jobs.get(&key.sibling(name)));
+        let awaited: BTreeSet<&str> = records.flat_map(|record| record.stored().after()).collect();
+        let steps = self.members(key).filter(|(_, record)| record.runs_once() && !record.is_ended());
+        steps.map(|(job, _)| job.name.clone()).filter(|name| awaited.contains(name.as_str())).collect()
     }
 
     /// Lets an update that this entry has begun start from the image that was last ready. Tasks that restart before their turn

@@ -167,21 +167,26 @@ impl Ledger {
     }
 
     /// Ends a rollback that is in progress, because a new release begins. The jobs that the new release leaves alone must
-    /// not stay on the failed one.
+    /// not stay on the failed one. Returns the jobs whose change the new release takes over, and must therefore wait for.
     pub(super) fn complete_rollback_at_once(
         &mut self,
         at: &Context<'_>,
         key: &StackKey,
         submitted: Option<&Submissions>,
         changed: &BTreeSet<JobKey>,
-    ) {
-        let Some(mut waiting) = self.waiting_jobs(key) else { return };
+    ) -> BTreeSet<String> {
+        let Some(mut waiting) = self.waiting_jobs(key) else { return BTreeSet::new() };
+        let failed = self.stacks.get(key).and_then(|stack| stack.latest());
+        let mut taken_over = BTreeSet::new();
         let submitted = submitted.into_iter().flat_map(|new| &new.jobs).map(|new| &new.job);
         for job in submitted.chain(changed) {
-            waiting.remove(&job.name);
+            if waiting.remove(&job.name) && failed.is_some_and(|failed| failed.changed.contains(&job.name)) {
+                taken_over.insert(job.name.clone());
+            }
         }
         self.return_jobs(at, key, waiting.into_iter().collect());
         self.end_rollback(at, key);
+        taken_over
     }
 
     /// Returns `None` unless a rollback is in progress.
