@@ -4,7 +4,7 @@
 //! has completed while the rest of the release has not.
 
 use ledger::{
-    Command, UpdateCause,
+    Command, UpdateCause, UpdateState,
     stacks::{Failure, Outcome, Release, ReleaseStep, Rollback, StackKey, dependencies},
 };
 use model::{job::quantity::format_duration, time::Now};
@@ -77,11 +77,18 @@ impl Active {
             return Some(ReleaseStep::Finish);
         }
         let is_waiting = |name: &String| waiting.iter().any(|(other, _)| other.key.name == *name);
+        let is_at_work = waiting.iter().any(|(wanted, _)| {
+            wanted.record.open_update().is_some_and(|update| update.state != UpdateState::Queued)
+                || wanted.record.is_batch() && !wanted.record.queued
+        });
         let (late, why) = waiting.iter().find(|(wanted, _)| {
             let record = &wanted.record;
-            // An update has its own deadline, and a step may take as long as it needs.
+            let was_ready = record.version_record(record.version).is_some_and(|version| version.passed);
+            // An update has its own deadline, and a step may take as long as it needs. Meanwhile, a service that was ready may
+            // be down for a moment.
             let has_deadline = record.open_update().is_none()
                 && !record.is_batch()
+                && !(was_ready && is_at_work)
                 && !dependencies(record).iter().any(is_waiting);
             has_deadline && self.is_overdue(self.last_progress_ms(key, release), deadline_ms(wanted), now)
         })?;
