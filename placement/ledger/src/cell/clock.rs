@@ -115,6 +115,11 @@ impl Ledger {
         for job in &jobs {
             self.job_mut(job).into_iter().for_each(|record| record.set_back(setback));
         }
+        for release in self.stacks.values_mut().flat_map(|stack| &mut Arc::make_mut(stack).releases) {
+            setback.past(&mut release.at_ms);
+            release.ended_ms.iter_mut().for_each(|ended_ms| setback.past(ended_ms));
+            release.rollback.iter_mut().for_each(|rollback| setback.past(&mut rollback.progress_ms));
+        }
     }
 }
 
