@@ -204,12 +204,14 @@ SEEDS ?= 2000
 SIM   := cargo nextest run --release --locked --profile long --run-ignored all $(addprefix --package ,model ledger placement gossip agent-core mirror-core sim)
 SIM_JOBS    := test(=whole::whole_cell)
 SIM_VOLUMES := test(no_acknowledged_row_is_lost_without_a_report)
+SIM_STACKS  := test(a_stack_ends_on_one_release)
 sim:
 	$(needs) test
-	@SEEDS=$(SEEDS) $(SIM) -E 'not ($(SIM_JOBS) | $(SIM_VOLUMES))'
-# These two print the simulated time and the faults. Only every twentieth seed with jobs is a long run.
+	@SEEDS=$(SEEDS) $(SIM) -E 'not ($(SIM_JOBS) | $(SIM_VOLUMES) | $(SIM_STACKS))'
+# These three print the simulated time and the faults. Only every twentieth seed with jobs is a long run.
 	@SEEDS=$$((20 * $(SEEDS))) $(SIM) --no-capture -E '$(SIM_JOBS)'
 	@SEEDS=$$((4 * $(SEEDS))) $(SIM) --no-capture -E '$(SIM_VOLUMES)'
+	@SEEDS=$(SEEDS) $(SIM) --no-capture -E '$(SIM_STACKS)'
 
 # A failure prints its seed; SEED=N repeats the same faults.
 MINUTES ?= 120

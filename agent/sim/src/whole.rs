@@ -64,7 +64,13 @@ async fn scenario(seed: u64, telling: TraceMode, without: Option<Rule>) -> Resul
     let (sizes, jobs, actions) = if is_long { (3..8, 2..5, 10..60) } else { (3..5, 1..3, 2..7) };
     let size = random_in(sizes);
     let late = random_in(0..3).min(size - 3);
-    let mut run = Simulation::begin(size - late, late, telling, without).await;
+    let mut run = match without {
+        // Only a ledger of the first level has the joint rollback.
+        Some(Rule::BackTogether) => {
+            Simulation::begin_at_level(size - late, late, telling, without, Some(1)).await
+        }
+        _ => Simulation::begin(size - late, late, telling, without).await,
+    };
     for _ in 0..random_in(jobs) {
         spawn_request(&run.world, true);
     }

@@ -16,6 +16,7 @@ mod job_settings;
 mod killed_by_limit;
 mod label_stage;
 mod lost_nodes;
+pub(super) mod no_downgrade;
 mod offers;
 mod placers;
 mod promises;
@@ -24,6 +25,7 @@ mod taken_back;
 mod together;
 pub(super) mod updates_end;
 mod volume_affinity;
+pub(super) mod whole_release;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,6 +63,7 @@ pub(super) struct Checks {
     killed_by_limit: killed_by_limit::KilledByLimit,
     label_stage: label_stage::LabelStage,
     lost_nodes: lost_nodes::LostNodes,
+    no_downgrade: no_downgrade::NoDowngrade,
     taken_back: taken_back::TakenBack,
     placers: placers::Placers,
     pub(super) rows: rows::Rows,
@@ -117,6 +120,7 @@ impl Checks {
         let verdict = self.lost_nodes.entry(entry, before, after);
         self.record("lost_nodes", verdict);
         self.label_stage.entry(before, after);
+        self.no_downgrade.ledger(after);
         self.record("going_back", going_back::check_rollback_targets(after));
     }
 
@@ -182,6 +186,12 @@ impl Checks {
         self.record("evictions", verdict);
         let verdict = self.failed_machines.starts(id, run);
         self.record("failed_machines", verdict);
+    }
+
+    /// Checks that a program that starts with these variables can read its job's data.
+    pub(super) fn opens_data(&mut self, job: &JobKey, env: &BTreeMap<String, String>) {
+        let verdict = self.no_downgrade.starts(job, env);
+        self.record("no_downgrade", verdict);
     }
 
     /// Checks the start of a container with a volume. Returns whether its data was already on the node.

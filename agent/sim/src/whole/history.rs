@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ledger::{Command, Entry, Expect, JobRecord, Ledger, UpdateState, UpdateStep};
+use ledger::{Command, Entry, Expect, JobRecord, Ledger, UpdateCause, UpdateState, UpdateStep};
 use model::{
     ids::{JobKey, NodeId},
     job::document::set_count,
@@ -152,7 +152,10 @@ pub(super) fn was_rolled_back(was: &JobRecord, record: &JobRecord) -> bool {
 fn break_ledger_rule(was: &JobRecord, record: &mut JobRecord, index: u64, without: Option<Rule>) {
     let back = was_rolled_back(was, record);
     let Some(update) = &mut record.update else { return };
+    let follows_other_job = matches!(update.reason, Some(UpdateCause::OtherJob { .. }));
     match without {
+        Some(Rule::WholeRelease) if back && follows_other_job => record.clone_from(was),
+        Some(Rule::NoDowngrade) => update.may_convert_data = false,
         Some(Rule::LastPassed) if update.id == index && update.state.is_open() => update.from = was.version,
         Some(Rule::CountOfJob) if back => {
             let present = record.versions.iter().find(|known| known.version == record.version);

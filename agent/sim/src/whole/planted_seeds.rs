@@ -44,6 +44,8 @@ fn expected_failures(rule: Rule) -> &'static [&'static str] {
         Rule::BackAtOnce => &["after 40000 ms", "first_task"],
         Rule::NewerCopies | Rule::EmptyStage | Rule::Deadline => &["after 40000 ms"],
         Rule::BackTogether => &["together"],
+        Rule::WholeRelease => &["whole_release"],
+        Rule::NoDowngrade => &["no_downgrade"],
         Rule::LostNodes => &["lost_nodes"],
         Rule::WaitForData | Rule::VolumeRecords => &["volume_affinity"],
         Rule::LimitBelowUse => &["killed_by_limit"],

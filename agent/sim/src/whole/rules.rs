@@ -68,7 +68,7 @@ pub(super) enum Rule {
     Deadline,
     /// Disables part of PROTOCOL successor-switch: the placer treats a successor on trial as the newest copy.
     OnTrial,
-    /// Disables part of PROTOCOL joint-rollback: jobs that were updated together roll back independently.
+    /// Disables part of PROTOCOL joint-rollback: before an upgrade is finished, jobs that were updated together roll back independently.
     BackTogether,
     /// Disables part of PROTOCOL crashed-machines: an update continues no matter how many nodes were lost.
     LostNodes,
@@ -99,10 +99,14 @@ pub(super) enum Rule {
     SetAside,
     /// Disables part of PROTOCOL volume-move: the last pass does not wait until the task has ended.
     MoveAfterStop,
+    /// Disables PROTOCOL whole-release: only the job that has failed a release goes back.
+    WholeRelease,
+    /// Disables PROTOCOL no-downgrade: a database goes back like any other service.
+    NoDowngrade,
 }
 
 impl Rule {
-    /// The rules that the main scenario needs. Those about disks, volumes and former voters have their own scenarios in `features`.
+    /// The rules that the main scenario needs. Those about disks, volumes, former voters and releases have their own scenarios in `features`.
     pub(super) const ALL: [Rule; 35] = [
         Rule::Uids,
         Rule::Names,
@@ -152,6 +156,8 @@ impl Rule {
                 | Rule::EmptyStage
                 | Rule::BackTogether
                 | Rule::LostNodes
+                | Rule::WholeRelease
+                | Rule::NoDowngrade
         )
     }
 }

@@ -55,6 +55,7 @@ impl World {
         let run = start.run;
         let batch = record.spec.kind == Kind::Batch;
         let restart_at = record.restart_at;
+        self.checks.opens_data(&record.spec.job, &start.env);
         let epoch = machine.epoch;
         let container = Container {
             address: start.address.map(|address| address.ip),
@@ -129,7 +130,7 @@ impl World {
         self.send_run_event(id, run, RunEvent::Started { pid: 100 });
         self.check_singleton(id, run);
         if batch && !self.singletons.batch_never_ends {
-            let code = i32::from(!calm && chance(450));
+            let code = i32::from(!calm && chance(450) || defect == Some(Defect::Crashes));
             self.schedule(power, millis(20..1_500), move |w| w.ended(id, run, Some(code), None));
         } else if defect == Some(Defect::TakesMachineDown) && !calm {
             self.schedule(power, millis(100..350), move |w| {

@@ -1,5 +1,5 @@
 //! A job's settings, such as its count, keep the values that users last submitted. No update changes them
-//! (PROTOCOL rollback-target).
+//! (PROTOCOL rollback-target), except for the rollback of a whole release (PROTOCOL whole-release).
 
 use ledger::{Command, Entry, Ledger};
 
@@ -12,7 +12,7 @@ pub(super) fn unchanged(entry: &Entry, before: &Ledger, after: &Ledger) -> Check
     if matches!(entry.command, Command::Submit(_) | Command::Scale { .. }) {
         return Ok(());
     }
-    for (job, record) in &after.jobs {
+    for (job, record) in after.jobs.iter().filter(|(_, record)| !record.stored().has_stack()) {
         let Some(was) = previous_record(before, job, record) else { continue };
         // Only the result of an ended job is left, and its count has moved into the summary.
         if record.summary.is_some() {

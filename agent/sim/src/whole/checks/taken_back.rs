@@ -19,7 +19,8 @@ impl TakenBack {
             Command::Submit(new) => new.again,
             _ => true,
         };
-        for (job, record) in &after.jobs {
+        // A job of a stack may be tried again as a part of another release.
+        for (job, record) in after.jobs.iter().filter(|(_, record)| !record.stored().has_stack()) {
             let (Some(was), Some(update)) = (previous_record(before, job, record), &record.update) else {
                 continue;
             };

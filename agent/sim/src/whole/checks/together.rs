@@ -1,5 +1,5 @@
 //! Jobs that were updated together are rolled back together if one of them starts `after` the other
-//! (PROTOCOL joint-rollback).
+//! (PROTOCOL joint-rollback). Releases replace this rule once the upgrade from covey 2.0.0 is finished.
 
 use ledger::{JobRecord, Ledger, Update, UpdateState};
 use model::ids::JobKey;
@@ -7,6 +7,9 @@ use model::ids::JobKey;
 use super::CheckResult;
 
 pub(super) fn went_back(after: &Ledger) -> CheckResult {
+    if after.has_releases() {
+        return Ok(());
+    }
     // Updates that began in the same entry have the same id.
     let updates =
         || after.jobs.iter().filter_map(|(job, record)| Some((job, record, record.update.as_ref()?)));
