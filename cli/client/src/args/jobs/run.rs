@@ -30,7 +30,7 @@ use crate::{args::number, jobfile::DocumentOverride};
 /// Compose files are merged. Without a file, covey looks for compose.yaml in this directory and above it.
 ///
 /// Several files are accepted together or not at all. A job with `after = ["db"]` is started or updated once
-/// db is ready. If its update is rolled back, so is the update of db.
+/// db is ready. Jobs with the same `stack` are rolled back together.
 ///
 /// With several -c options, the command deploys to one cell after the other. It waits in each cell as with
 /// --wait, and stops at the first rollback or other failure.
