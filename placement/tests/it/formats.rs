@@ -188,6 +188,60 @@ fn entries_of_updates_and_the_record_that_they_lead_to() {
 }
 
 #[test]
+fn entries_of_releases_and_the_stack_that_they_lead_to() {
+    use ledger::stacks::{Edit, Failure, NewRelease, ReleaseKind, ReleaseStep, Stack};
+
+    use crate::state::stacks::{Shop, secret, service, source, stack_key};
+
+    let edit = Edit {
+        job: "web".into(),
+        path: vec!["count".into()],
+        value: json!(2),
+        by: Some("bob".into()),
+        release: 1,
+    };
+    let release = NewRelease {
+        read: Some(1),
+        kind: ReleaseKind::Rollback { to: 1 },
+        message: Some("faster".into()),
+        commit: Some("0f0f0f0".into()),
+        source: Some(source("{}", &["code:2"])),
+        variables: Some(3),
+        edits: vec![edit],
+        secrets: vec![secret("shop.pw", "YWdl")],
+        removed: ["old".into()].into(),
+        replaced: ["older".into()].into(),
+        ..NewRelease::default()
+    };
+    let cause = UpdateCause::NotReady { name: "web".into(), why: "oom".into() };
+    let step = |step| Command::StepRelease { stack: stack_key(), release: 2, step };
+    let commands = [
+        Shop::submission(vec![service("web", "code:2", json!({"count": 2}))], release),
+        step(ReleaseStep::Fail(Failure { job: "web".into(), index: Some(0), cause })),
+        step(ReleaseStep::Return { handled: 1 }),
+        step(ReleaseStep::Finish),
+        Command::StepUpdate {
+            uid: Uid { cell: 1, index: 3, part: 0 },
+            update: 5,
+            seq: 1,
+            step: UpdateStep::Ready,
+        },
+    ];
+    let entries = commands.map(|command| Entry::new(None, 1_000, command));
+    assert!(entries.iter().all(|entry| entry.level == ledger::level::LEVEL_2_1));
+    let written = frozen("release_entries", &entries);
+    with_later_fields(&written, &["/0/command/submit_all/release", "/1/command/step_release"], &entries);
+
+    let mut shop =
+        Shop::running(["web", "old", "older"].map(|name| service(name, "code:1", json!({}))).into());
+    for entry in &entries[..2] {
+        shop.apply(entry.command.clone()).unwrap();
+    }
+    let written = frozen("stack", shop.stack());
+    keeps_later_fields::<Stack>(&written, &["", "/releases/1"]);
+}
+
+#[test]
 fn a_snapshot_of_the_ledger() {
     let mut ledger = Ledger::default();
     for (index, entry) in (1..).zip(&entries()) {

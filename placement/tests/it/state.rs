@@ -21,4 +21,5 @@ pub(crate) mod rotation;
 pub(crate) mod schedules;
 pub(crate) mod scripts;
 pub(crate) mod secrets;
+pub(crate) mod stacks;
 mod teams;

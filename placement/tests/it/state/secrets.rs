@@ -223,7 +223,8 @@ fn formats() {
     assert_eq!(ledger.secrets, serde_json::from_value(written["secrets"].clone()).unwrap());
 }
 
-/// A job `app` that needs the secret `pw`, as a Compose file has them.
+/// A job `app` that needs the secret `pw`, as a Compose file has them. The ledger has the first level, because no later
+/// level restores secrets.
 struct Stack(Ledger);
 
 impl Stack {

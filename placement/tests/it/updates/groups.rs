@@ -1,4 +1,5 @@
 //! Jobs that are submitted together start and update in the order given by `after`, and roll back together.
+//! The joint rollback exists only at the first ledger level, which these cells have. `state/stacks.rs` tests the releases that replace it.
 
 use std::collections::BTreeMap;
 
