@@ -86,11 +86,11 @@ impl Active {
             let was_ready = record.version_record(record.version).is_some_and(|version| version.passed);
             // An update has its own deadline, and a step may take as long as it needs. Meanwhile, a service that was ready may
             // be down for a moment.
-            let has_deadline = record.open_update().is_none()
-                && !record.is_batch()
-                && !(was_ready && is_at_work)
-                && !dependencies(record).iter().any(is_waiting);
-            has_deadline && self.is_overdue(self.last_progress_ms(key, release), deadline_ms(wanted), now)
+            let is_excused = record.open_update().is_some()
+                || record.is_batch()
+                || was_ready && is_at_work
+                || dependencies(record).iter().any(is_waiting);
+            !is_excused && self.is_overdue(self.last_progress_ms(key, release), deadline_ms(wanted), now)
         })?;
         fail(release, late, format!("not ready after {}: {why}", format_duration(deadline_ms(late))))
     }

@@ -8,7 +8,7 @@ use std::{
 use model::{
     error::Refusal,
     ids::JobKey,
-    job::{document::StoredJob, domain::Route, stack::STACK_LABEL},
+    job::{document::StoredJob, domain::Route},
     util::{shared_map::SharedMap, text::hex},
 };
 use schemars::JsonSchema;
@@ -21,8 +21,8 @@ use super::{
     dependencies, edits, has_same_image, variables_secret,
 };
 use crate::{
-    Answer, BackupStep, Command, Expect, JobRecord, Ledger, Sealed, StoredDocument, Submissions, UpdateCause,
-    UpdateState, answer::CHANGED, context::Context,
+    Answer, BackupStep, Command, Expect, JobRecord, Ledger, Origin, Sealed, StoredDocument, Submissions,
+    UpdateCause, UpdateState, answer::CHANGED, context::Context,
 };
 
 /// What a submission of a whole stack brings along with its jobs. All of it is accepted, or none.
@@ -184,7 +184,7 @@ impl Ledger {
     /// Does what must happen before the jobs of a release are submitted. Returns the secrets that have new values.
     fn prepare_release(&mut self, at: &Context<'_>, new: &Submissions) -> Result<BTreeSet<String>, Refusal> {
         let Some(release) = &new.release else { return Ok(BTreeSet::new()) };
-        let key = self.check_release(new, release)?;
+        let key = self.check_new_release(new, release)?;
         let is_replaced = |record: &JobRecord| {
             new.jobs.iter().any(|successor| shares_address(&record.document, &successor.document))
         };
@@ -207,7 +207,7 @@ impl Ledger {
     }
 
     /// Checks that a release concerns only its own stack, and that the user has seen the latest release.
-    fn check_release(&self, new: &Submissions, release: &NewRelease) -> Result<StackKey, Refusal> {
+    fn check_new_release(&self, new: &Submissions, release: &NewRelease) -> Result<StackKey, Refusal> {
         let first = new.jobs.first().ok_or_else(|| Refusal::invalid("a release needs at least one job"))?;
         let key = first.job.sibling(&release.stack);
         let submitted = new.jobs.iter().map(|job| (&job.job.name, StoredJob::new(&job.document).stack()));
@@ -374,7 +374,7 @@ impl Ledger {
     fn add_edits(&self, release: &mut Release, jobs: &BTreeSet<JobKey>, before: &Jobs) {
         for job in jobs {
             let (Some(old), Some(new)) = (before.get(job), self.jobs.get(job)) else { continue };
-            if old.origin().is_some_and(|origin| origin.selectors == [STACK_LABEL]) {
+            if old.origin().is_some_and(Origin::is_compose) {
                 let by = release.by.as_ref().map(|by| by.name().to_owned());
                 let made = Edit { job: job.name.clone(), by, release: release.number, ..Edit::default() };
                 edits::add(&mut release.edits, &made, old, new);

@@ -15,7 +15,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Definition, Failure, Outcome, ReleaseState, Rollback, StackKey};
+use super::{Definition, Failure, Outcome, Release, ReleaseState, Rollback, Stack, StackKey, has_same_image};
 use crate::{
     Answer, Expect, JobRecord, Ledger, Submission, Submissions, UpdateCause, UpdateState, VersionRecord,
     answer::{CHANGED, UNCHANGED},
@@ -230,6 +230,13 @@ impl Ledger {
             }
             return Some(if step.stopped { Outcome::Stopped } else { Outcome::StepRan });
         }
+        for (old, new) in self.renames_with_new_images(key, &stack, target) {
+            if name == old {
+                return Some(Outcome::Stopped);
+            } else if name == new {
+                return Some(Outcome::KeptImage);
+            }
+        }
         let Some(released) = target.jobs.get(name) else {
             return self.prune_job(at, &job).ok().map(|_| Outcome::Stopped);
         };
@@ -254,6 +261,32 @@ impl Ledger {
             }
         }
         self.submit_definition(at, &job, definition).then_some(Outcome::Returned)
+    }
+
+    /// Finds the data services that were renamed and given a new image since `target`, and have been ready since. Returns the old
+    /// and the new name of each. The old job must not get its volumes back (PROTOCOL no-downgrade).
+    pub fn renames_with_new_images(
+        &self,
+        key: &StackKey,
+        stack: &Stack,
+        target: &Release,
+    ) -> Vec<(String, String)> {
+        let mut renames = Vec::new();
+        for (added, record) in self.members(key).filter(|(job, _)| !target.jobs.contains_key(&job.name)) {
+            let Some(new) = record.job().ok().filter(|_| record.ready_version.is_some()) else { continue };
+            let volumes: BTreeSet<&str> = new.task.container.stack_volumes().collect();
+            for name in target.jobs.keys().filter(|name| self.stack_of(&key.sibling(name)).is_none()) {
+                let Some(definition) = stack.definition(target, name) else { continue };
+                let Ok(old) = definition.document.job() else { continue };
+                if old.task.container.stack_volumes().any(|volume| volumes.contains(volume))
+                    && !has_same_image(&old, &definition.images, &new, &record.images)
+                    && self.is_data_service(added, &new)
+                {
+                    renames.push((name.clone(), added.name.clone()));
+                }
+            }
+        }
+        renames
     }
 
     /// Takes the tasks of a job back to a version without an update, if the job still has that version. Returns `None` if other

@@ -55,7 +55,9 @@ impl Release {
             ReleaseKind::Deploy | ReleaseKind::Edit => None,
             ReleaseKind::Variables => Some("new variables".to_owned()),
             ReleaseKind::Rollback { to } => Some(format!("rollback to release {to}")),
-            ReleaseKind::Adopted => Some("the jobs that existed before releases were recorded".to_owned()),
+            ReleaseKind::Adopted => {
+                Some("the jobs as the cell found them after an upgrade or a restore".to_owned())
+            }
         };
         let mut changed = self.changed.clone();
         let own_edits = self.edits.iter().filter(|edit| edit.release == self.number);
