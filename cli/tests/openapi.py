@@ -212,6 +212,9 @@ def changes():
     assert not call("POST", "/secrets/{owner}/{name}", {"value": "aGk=", "base64": True})["changed"]
     assert [secret["bytes"] for secret in call("GET", "/secrets")["items"]] == [2]
     call("DELETE", "/secrets/{owner}/{name}")
+    call("POST", "/stacks/{owner}/{name}/change", {"set": {"TAG": "7"}}, name="later")
+    assert call("GET", "/stacks/{owner}/{name}/variables", name="later")["items"][0]["value"] is None
+    call("POST", "/stacks/{owner}/{name}/rollback", name="later", status=409)
     alerts = {"alert": [{"name": "web", "problem": "failed"}], "receiver": [{"name": "web", "webhook": "http://127.0.0.1:1"}]}
     assert call("POST", "/alerts", {"document": alerts})["has_receiver"]
     assert call("GET", "/alerts")["receivers"][0]["origin"] == "http://127.0.0.1:1"

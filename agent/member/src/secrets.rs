@@ -98,14 +98,26 @@ pub fn change(
     value: &[u8],
     by_run: bool,
 ) -> Result<Command, Refusal> {
+    let sealed = seal_if_changed(cell, who, &secret, value)?;
+    Ok(Command::SetSecret { secret, sealed, bytes: value.len() as u64, by_run })
+}
+
+/// Seals a secret's value, or returns its present ciphertext if the value is unchanged.
+///
+/// # Errors
+/// Fails if the value is too large, or if this node does not have the authority.
+pub fn seal_if_changed(
+    cell: &Cell,
+    who: &IdentityHandle,
+    secret: &SecretKey,
+    value: &[u8],
+) -> Result<Sealed, Refusal> {
     if value.len() > MAX_SECRET_BYTES {
         let message = format!("the secret {secret} has more than {} MiB", MAX_SECRET_BYTES >> 20);
         return Err(Refusal::invalid(message));
     }
-    let old =
-        find(cell, who, &secret).ok().filter(|old| open(who, &old.sealed).is_ok_and(|old| old == value));
-    let sealed = old.map_or_else(|| seal(who, value), |old| Ok(old.sealed.clone()))?;
-    Ok(Command::SetSecret { secret, sealed, bytes: value.len() as u64, by_run })
+    let old = find(cell, who, secret).ok().filter(|old| open(who, &old.sealed).is_ok_and(|old| old == value));
+    old.map_or_else(|| seal(who, value), |old| Ok(old.sealed.clone()))
 }
 
 /// Strips the trailing line break that `echo` and editors add.

@@ -29,6 +29,7 @@ pub use self::{
     backend::{Backend, PAGE_ID_PREFIX},
     connection::Tls,
     keys::{Caller, Keys, StoredKeys},
+    routes::editor::parser::parse_in_thread,
     server::Server,
     task::{CheckCredential, TaskClient, TaskMemory},
 };

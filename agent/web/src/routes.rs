@@ -4,10 +4,11 @@ mod access;
 mod alerts;
 mod backups;
 mod cell;
-mod editor;
+pub(crate) mod editor;
 mod jobs;
 mod secrets;
 mod session;
+mod sources;
 mod stacks;
 mod submit;
 mod summary;
@@ -35,6 +36,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         access::routes,
         alerts::routes,
         secrets::routes,
+        sources::routes,
         backups::volumes,
         backups::snapshots,
         summary::routes,

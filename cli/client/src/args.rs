@@ -72,6 +72,7 @@ Setup
 Management commands
   job         Manage the updates, schedules and files of jobs
   stack       Show stacks and their releases
+  env         List and change the variables of a stack
   task        List tasks, copy their files, and forward their ports
   node        List, label, drain and remove nodes
   cell        Check, configure, back up and upgrade the cell; create tokens
@@ -80,7 +81,6 @@ Management commands
   secret      Set, list and delete secrets
   user        Add users, and manage their rights and quotas
   report      Show events, resource usage and forecasts
-
 Global options: -c CONTEXT, --json, --node HOST:PORT, --socket PATH
 `covey COMMAND --help` has examples. Exit codes: 0 success, 1 failure, 2 usage.
 ";
@@ -197,6 +197,9 @@ pub(crate) enum Verb {
     /// Show stacks and their releases; everyday commands such as `covey stop` and `covey rm` accept their names
     #[command(subcommand, after_help = "Example: covey stack ls")]
     Stack(jobs::stack::Stack),
+    /// List and change the variables that the cell keeps for a stack
+    #[command(subcommand, after_help = "Examples:\n  covey env ls\n  covey env set LOG_LEVEL=debug")]
+    Env(jobs::env::Env),
     /// List tasks, copy their files, and forward their ports
     #[command(subcommand, after_help = "Examples:\n  covey task ls web\n  covey task cp web/0:/tmp .")]
     Task(nouns::Task),

@@ -12,6 +12,7 @@ pub(crate) mod nodes;
 pub(crate) mod observe;
 mod several_cells;
 pub(crate) mod signals;
+mod sources;
 pub(crate) mod stacks;
 pub(crate) mod tasks;
 mod volumes;
@@ -89,8 +90,8 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
             node,
             out,
         ))?,
-        Verb::Cell(Cell::Context { name: None }) => context::list(out),
-        Verb::Cell(Cell::Context { name: Some(name) }) => context::select(&name, out),
+        Verb::Cell(Cell::Context { name: None, .. }) => context::list(out),
+        Verb::Cell(Cell::Context { name: Some(name), owner }) => context::select(&name, owner, out),
         verb => {
             let session = connect(given, node.as_deref(), chosen, out.is_json())?;
             let before = session.endpoint.nodes();
@@ -124,6 +125,7 @@ fn connect(
     let socket = socket(given);
     let local = || Endpoint::Socket(socket.unwrap_or_else(|| PathBuf::from(SOCKET)));
     output::set_current_user(ledger::ROOT);
+    crate::context::set_remembered_owner(None);
     // Options override the environment, which overrides the selected context.
     let endpoint = match chosen {
         Some(LOCAL) if node.is_some() => {
@@ -206,6 +208,7 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Ui(args) => ui::ui(args, session).await,
         Verb::Job(verb) => request_job(verb, session).await,
         Verb::Stack(verb) => stacks::request(verb, session).await,
+        Verb::Env(verb) => sources::env(verb, session).await,
         Verb::Task(verb) => request_task(verb, session).await,
         Verb::Node(verb) => request_node(verb, session).await,
         Verb::Cell(verb) => request_cell(verb, session).await,
@@ -250,6 +253,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Volume(args) => volumes::describe(args),
         Verb::Job(verb) => describe_job(verb),
         Verb::Stack(verb) => stacks::describe(verb),
+        Verb::Env(verb) => sources::describe(verb),
         Verb::Task(verb) => describe_task(verb),
         Verb::Node(verb) => describe_node(verb),
         Verb::Cell(verb) => describe_cell(verb),
@@ -394,8 +398,8 @@ fn describe_cell(verb: &Cell) -> String {
         Cell::Ca => "print the root certificate".into(),
         Cell::Doctor => "check the cell".into(),
         Cell::Token(args) => token::describe(args).into(),
-        Cell::Context { name: None } => "list contexts".into(),
-        Cell::Context { name: Some(name) } => format!("select context {name}"),
+        Cell::Context { name: None, .. } => "list contexts".into(),
+        Cell::Context { name: Some(name), .. } => format!("select context {name}"),
     }
 }
 

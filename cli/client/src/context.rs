@@ -43,6 +43,22 @@ pub(crate) struct Context {
     pub(crate) certificate: String,
     /// The certificate of the cell's authority, in PEM format.
     pub(crate) authority: String,
+    /// The default owner of the stacks of Compose files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<String>,
+}
+
+/// The `owner` of the context that the command uses.
+static REMEMBERED_OWNER: Mutex<Option<String>> = Mutex::new(None);
+
+/// Called once for each cell that a command uses.
+pub(crate) fn set_remembered_owner(owner: Option<String>) {
+    *REMEMBERED_OWNER.lock() = owner;
+}
+
+/// Returns the owner of a Compose file's stack, for a command without `--owner`.
+pub(crate) fn remembered_owner() -> Option<String> {
+    REMEMBERED_OWNER.lock().clone()
 }
 
 /// Why a context cannot be read, stored or used.
@@ -284,6 +300,7 @@ mod tests {
             key: "k".into(),
             certificate: "c".into(),
             authority: "a".into(),
+            owner: None,
         }
     }
 

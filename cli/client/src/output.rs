@@ -9,6 +9,7 @@ pub(crate) mod images;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
 pub(crate) mod observe;
+pub(crate) mod sources;
 pub(crate) mod stacks;
 mod table;
 pub(crate) mod tasks;

@@ -66,6 +66,10 @@ const CALLS: &str = r#"
 {"jobs": {"scale": {JOB, "count": 1}}}
 {"jobs": {"unpin_count": {JOB}}}
 {"secrets": {"list_secrets": {}}}
+{"sources": {"show_source": {"stack": {"owner": "ann", "name": "none"}}}}
+{"sources": {"list_variables": {"stack": {"owner": "ann", "name": "none"}}}}
+{"sources": {"change_stack": {"stack": {"owner": "ann", "name": "none"}, "set": {"PW": "s3cret"}}}}
+{"sources": {"roll_back_stack": {"stack": {"owner": "ann", "name": "none"}}}}
 {"alerts": {"list_alerts": {}}}
 {"observe": {"show_metrics": {JOB, "index": 0}}}
 {"observe": {"show_traffic": {JOB}}}
@@ -310,13 +314,13 @@ const ENTER_DIRECTLY: &str =
 /// Calls that propose a command, for which the ledger checks the job's rights.
 const ENTER_BY_COMMAND: &str =
     "RunAll Stop Restart Scale UnpinCount DeleteJob Trigger ControlUpdate SetSecret RemoveSecret
-    ForgetVolumes StartEmpty RenameVolumes Start StartAll SetMirrorTarget PromoteCopy";
+    ForgetVolumes StartEmpty RenameVolumes Start StartAll SetMirrorTarget PromoteCopy ChangeStack RollBackStack";
 /// Calls that are no way into a job. An image name is private to its user, and a job keeps the digest that it was
 /// submitted with.
 const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
-    ShowStack ListReleases
+    ShowStack ListReleases ShowSource ListVariables
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
     ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains
     ShowPropagation ShowTraffic ReadAccessLog ShowMirror";

@@ -317,22 +317,23 @@ fn an_image_that_is_interrupted_prints_one_document() {
 }
 
 #[test]
-fn rolling_back_a_stack_spares_the_jobs_that_its_last_deployment_did_not_change() {
+fn rolling_back_a_stack_names_its_release_and_the_jobs_that_change() {
     let fake = FakeAgent::new(|_, call| {
         let job = |name: &str| json!({"name": name, "owner": "root", "labels": {"stack": "shop"}});
         let document = match call {
             Call::Jobs(JobsCall::ListJobs(_)) => json!({"items": [job("db"), job("web")]}),
-            Call::Jobs(JobsCall::ShowJob(_)) => json!({"version": 2}),
-            Call::Jobs(JobsCall::ListVersions(call)) => {
-                let day = if call.job.name == "web" { 3 } else { 2 };
-                let time = format!("2026-01-0{day}T00:00:00.000Z");
-                json!({"items": [{"version": 2, "time": time}, {"version": 1, "passed": true}]})
+            Call::Sources(calls::SourcesCall::RollBackStack(calls::RollBackStack {
+                release: Some(4),
+                ..
+            })) => {
+                let web = json!({"name": "web", "owner": "root", "was": 2, "version": 3, "changed": true});
+                json!({"jobs": [{"name": "db", "version": 1}, web], "release": {"stack": "shop", "number": 6}})
             }
-            _ => json!({"changed": true, "version": 1}),
+            other => panic!("{other:?}"),
         };
         vec![item(document), end()]
     });
-    assert_eq!(fake.covey(&["rollback", "shop"]).out, "web is rolling back to v1\n");
+    assert_eq!(fake.covey(&["rollback", "shop", "4"]).out, "changed web v2 → v3\nrelease 6 of shop\n");
 }
 
 #[test]

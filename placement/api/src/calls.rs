@@ -18,6 +18,7 @@ mod nodes;
 mod observe;
 pub mod route;
 mod secrets;
+mod sources;
 mod stacks;
 mod tasks;
 mod volumes;
@@ -41,6 +42,7 @@ pub use self::{
     nodes::*,
     observe::*,
     secrets::*,
+    sources::*,
     stacks::*,
     tasks::*,
     volumes::*,
@@ -105,6 +107,7 @@ features! {
     Volumes(VolumesCall),
     Backups(BackupsCall),
     Secrets(SecretsCall),
+    Sources(SourcesCall),
     Alerts(AlertsCall),
 }
 

@@ -19,6 +19,7 @@ pub mod node;
 mod public;
 pub mod schedule;
 pub mod secrets;
+pub mod sources;
 pub mod stack;
 pub mod task;
 pub mod usage;

@@ -7,7 +7,7 @@ use crate::{
     documents::{
         Coverage, List, Single, advice, backups,
         cell::{freeze::Frozen, propagation, recovery, rotation, upgrades},
-        change, diff, doctor, images, job, mirrors, node, usage, volumes, why,
+        change, diff, doctor, images, job, mirrors, node, sources, usage, volumes, why,
     },
     http,
     observe::{monitoring, problems, series, sql, summary, traffic},
@@ -146,6 +146,8 @@ impl Response for propagation::Propagation {}
 impl Response for recovery::Recovered {}
 impl Response for recovery::Trusted {}
 impl Response for rotation::Rotation {}
+impl Response for sources::StackSource {}
+impl Response for sources::StackVariables {}
 impl Response for sql::SqlCatalog {}
 impl Response for volumes::VolumeFiles {}
 

@@ -31,7 +31,7 @@ use std::{
 use serde_json::Value;
 
 pub use self::{
-    message::{Message, Place, Source},
+    message::{Message, Place, Source, clean_path},
     stack::{convert, stack_name},
 };
 
@@ -41,6 +41,22 @@ pub trait Disk {
     /// converts it.
     fn is_pasted(&self) -> bool {
         false
+    }
+    /// Whether a server converts the files, which limits the work that they may cause.
+    fn has_budget(&self) -> bool {
+        self.is_pasted()
+    }
+    /// Like [`Self::read`], for a disk that treats files differently by what they contain.
+    fn read_as(&self, path: &Path, _: Content) -> io::Result<Vec<u8>> {
+        self.read(path)
+    }
+    /// Returns whether an optional file exists.
+    fn has_file(&self, path: &Path, _: Content) -> bool {
+        self.is_directory(path) == Some(false)
+    }
+    /// Reads the file of a secret. Returns `None` if the secret keeps the value that it has in the cell.
+    fn read_secret(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
+        self.read(path).map(Some)
     }
     /// Reads a file. Must fail if the file is too large to be a configuration file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
@@ -52,6 +68,16 @@ pub trait Disk {
     /// Returns the `NAME@DIGEST` of an image that contains a file or directory at `target`. If no such image
     /// exists yet, the new one is called `name`.
     fn image(&self, path: &Path, target: &str, name: &str) -> io::Result<String>;
+}
+
+/// What a text file contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Content {
+    Compose,
+    /// Values for interpolation: the first file's `.env`, or a file in [`Input::env_files`].
+    Defaults,
+    /// An `env_file`, or the `.env` of an included file.
+    Variables,
 }
 
 /// The files and options for a conversion.
@@ -68,6 +94,10 @@ pub struct Input {
     pub env_files: Vec<PathBuf>,
     /// The client's environment.
     pub variables: BTreeMap<String, String>,
+    /// The values to use where neither the environment nor `.env` has one.
+    pub stored: BTreeMap<String, String>,
+    /// Values that take precedence over all others, including those in an `env_file`.
+    pub overrides: BTreeMap<String, String>,
     /// Whether Traefik's labels become public domains. Set this only if the user reviews the jobs before they run.
     pub converts_traefik_labels: bool,
 }
@@ -127,6 +157,12 @@ pub struct ImageFacts {
 #[derive(Debug, Default)]
 pub struct Stack {
     pub name: String,
+    /// The name as it was written, before it was made valid. [`Input::stack`] takes this form.
+    pub project: String,
+    /// The variables that the files interpolate or pass through, except for `PWD` and those that are not set.
+    pub variables: BTreeMap<String, String>,
+    /// The variables that the `env_file`s set, regardless of [`Input::overrides`].
+    pub file_variables: BTreeMap<String, FileVariable>,
     /// The jobs, each listed after its dependencies.
     pub jobs: Vec<Job>,
     /// The secrets to set before the jobs run, by name.
@@ -135,6 +171,13 @@ pub struct Stack {
     pub predecessors: Vec<Predecessor>,
     /// Notes on what covey does differently from Compose, or does not support.
     pub notes: Vec<Message>,
+}
+
+/// The value of a variable in an `env_file`.
+#[derive(Debug, Clone, Default)]
+pub struct FileVariable {
+    pub value: String,
+    pub file: PathBuf,
 }
 
 impl Stack {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::{
-    Disk, Input,
+    Content, Disk, Input,
     budget::{Budget, check_stack_name},
     merge::{merge, normalize, remove_resets},
     message::{Place, Result, Source},
@@ -28,28 +28,45 @@ struct Loader<'a> {
     /// The files that `extends` names.
     extended: BTreeMap<PathBuf, Node>,
     included: Vec<PathBuf>,
-    /// Only a pasted file has a budget.
+    /// Only a conversion on a server has a budget.
     budget: Option<Budget>,
 }
 
 /// Returns the merged tree of all files, and the variables.
 pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> {
+    load_files(input, disk, false)
+}
+
+/// Like [`load`], but required variables may be missing. The cell has their values under the name of the stack.
+pub(crate) fn load_for_name(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> {
+    load_files(input, disk, true)
+}
+
+fn load_files(input: &Input, disk: &dyn Disk, is_lenient: bool) -> Result<(Node, Variables)> {
     let first = input.files.first().map_or(Path::new(""), |file| file);
     let base = directory(first);
     let mut variables = Variables::new(input.variables.clone());
     variables.is_pasted = disk.is_pasted();
-    let budget = disk.is_pasted().then(Budget::default);
+    variables.is_lenient = is_lenient;
+    variables.overrides.clone_from(&input.overrides);
+    let budget = disk.has_budget().then(Budget::default);
     let mut loader = Loader { disk, variables, extended: BTreeMap::new(), included: Vec::new(), budget };
     let usual = Some(base.join(".env"))
-        .filter(|path| input.env_files.is_empty() && disk.is_directory(path) == Some(false));
+        .filter(|path| input.env_files.is_empty() && disk.has_file(path, Content::Defaults));
     // The environment takes precedence, followed by the last file.
     let mut values = BTreeMap::new();
     for path in input.env_files.iter().chain(&usual) {
-        loader.variables.read_file(&read(disk, path, base, None)?, false, &mut values)?;
+        loader.variables.read_file(&read(disk, Content::Defaults, path, base, None)?, false, &mut values)?;
+    }
+    // Only the results of these files matter, not the variables from which they were computed.
+    loader.variables.used.get_mut().clear();
+    for (name, value) in &input.stored {
+        values.entry(name.clone()).or_insert_with(|| value.clone());
     }
     let is_given = |name: &str| input.variables.contains_key(name) || name == PROJECT_NAME;
     let defaults = values.keys().filter(|name| !is_given(name)).cloned().collect();
     values.append(&mut loader.variables.values);
+    values.extend(input.overrides.clone());
     values.extend(input.stack.iter().map(|name| (PROJECT_NAME.into(), name.to_lowercase())));
     let is_named = values.contains_key(PROJECT_NAME);
     let usual_name = input.directory.to_lowercase();
@@ -67,7 +84,7 @@ pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> 
     remove_resets(&mut all);
     if !is_named && let Some(name) = all.text_of("name")?.filter(|name| *name != usual_name) {
         // The files may use the name as a variable, so they are read again with it.
-        return load(&Input { stack: Some(name.into()), ..input.clone() }, disk);
+        return load_files(&Input { stack: Some(name.into()), ..input.clone() }, disk, is_lenient);
     }
     loader.variables.defaults = defaults;
     Ok((all, loader.variables))
@@ -87,12 +104,13 @@ fn directory(file: &Path) -> &Path {
 /// referenced, or `None` for the command line.
 pub(crate) fn read(
     disk: &dyn Disk,
+    content: Content,
     path: &Path,
     base: &Path,
     named_at: Option<&Place>,
 ) -> Result<Arc<Source>> {
     let source = |text| Arc::new(Source { path: path.into(), text, base: base.into() });
-    let text = disk.read(path).map_err(|why| why.to_string());
+    let text = disk.read_as(path, content).map_err(|why| why.to_string());
     match text.and_then(|bytes| String::from_utf8(bytes).map_err(|_| "it is not valid UTF-8".into())) {
         Ok(text) => Ok(source(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())),
         Err(why) => Err(match named_at {
@@ -118,7 +136,7 @@ impl Loader<'_> {
 
     /// Parses one file and substitutes its variables.
     fn parse(&mut self, path: &Path, base: &Path, named_at: Option<&Place>) -> Result<Node> {
-        let mut file = yaml::parse(&read(self.disk, path, base, named_at)?)?;
+        let mut file = yaml::parse(&read(self.disk, Content::Compose, path, base, named_at)?)?;
         let place = file.at.clone();
         drop(
             file.entries()
@@ -173,9 +191,14 @@ impl Loader<'_> {
         self.included.push(path.clone());
         let base = directory(&path);
         let outer = self.variables.values.clone();
-        if self.disk.is_directory(&base.join(".env")) == Some(false) {
+        let env_file = base.join(".env");
+        if self.disk.has_file(&env_file, Content::Variables) {
             let mut own = BTreeMap::new();
-            self.variables.read_file(&read(self.disk, &base.join(".env"), base, None)?, false, &mut own)?;
+            self.variables.read_file(
+                &read(self.disk, Content::Variables, &env_file, base, None)?,
+                false,
+                &mut own,
+            )?;
             self.variables.values = own.into_iter().chain(outer.clone()).collect();
         }
         let mut file = self.file(&path, base, Some(&item.at))?;

@@ -58,7 +58,7 @@ impl Place {
 }
 
 /// Removes `.` and, where possible, `..` from a path.
-pub(crate) fn clean_path(path: &Path) -> PathBuf {
+pub fn clean_path(path: &Path) -> PathBuf {
     let mut clean = PathBuf::new();
     for part in path.components() {
         match part {

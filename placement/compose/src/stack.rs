@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{
     Disk, Facts, Input, Job, Predecessor, Stack,
-    load::{MAX_SERVICES, PROJECT_NAME, load},
+    load::{MAX_SERVICES, PROJECT_NAME, load, load_for_name},
     message::{Message, Result},
     paths::{self, NodePath, STAY_VOLUME, shared_path},
     service::{Project, Service, sidecars},
@@ -65,9 +65,13 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     for job in &mut finished {
         job.pulls &= !built.contains(&job.image) && !job.image.starts_with("file://");
     }
+    let variables = project.variables.used_values();
     let notes = sorted(project.notes.into_iter().chain(project.variables.warnings).collect());
     Ok(Stack {
         name: project.name,
+        project: project.variables.values.remove(PROJECT_NAME).unwrap_or_default(),
+        variables,
+        file_variables: project.variables.of_files,
         jobs: finished,
         secrets: project.secrets,
         predecessors: project.predecessors,
@@ -80,7 +84,7 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
 /// # Errors
 /// Fails if the files cannot be loaded.
 pub fn stack_name(input: &Input, disk: &dyn Disk) -> Result<String, Vec<Message>> {
-    let (_, variables) = load(input, disk).map_err(|error| vec![error])?;
+    let (_, variables) = load_for_name(input, disk).map_err(|error| vec![error])?;
     let mut name = stack_label(variables.values.get(PROJECT_NAME));
     if name.starts_with(|c: char| c.is_ascii_digit()) {
         name.insert_str(0, NUMERIC_NAME_PREFIX);
@@ -127,7 +131,7 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
         let error = top.get("name").unwrap_or(top).at.says(format!("`{}` cannot name a stack", project.name));
         return Err(error.hint("add `name: NAME` or --stack NAME, with a letter first"));
     }
-    let named = project.variables.values.get("COMPOSE_PROFILES").filter(|_| input.profiles.is_empty());
+    let named = project.variables.get("COMPOSE_PROFILES").filter(|_| input.profiles.is_empty());
     let selected =
         named.into_iter().flat_map(|names| names.split(',')).chain(input.profiles.iter().map(String::as_str));
     let selected: BTreeSet<&str> = selected.map(str::trim).collect();

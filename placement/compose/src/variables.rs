@@ -1,11 +1,14 @@
 //! Variable substitution (`${VAR}` and its variants), and parsing of files such as `.env`.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
 use crate::{
+    FileVariable,
+    load::PROJECT_NAME,
     message::{Message, Place, Result, Source},
     yaml::{Data, Node},
 };
@@ -25,6 +28,14 @@ pub(crate) struct Variables {
     pub(crate) warnings: Vec<Message>,
     /// Whether the file was pasted, so that no variable can be set.
     pub(crate) is_pasted: bool,
+    /// Whether a required variable may be missing.
+    pub(crate) is_lenient: bool,
+    /// See [`Input::overrides`](crate::Input::overrides).
+    pub(crate) overrides: BTreeMap<String, String>,
+    /// The variables that `env_file`s have set so far.
+    pub(crate) of_files: BTreeMap<String, FileVariable>,
+    /// The names that were looked up.
+    pub(crate) used: RefCell<BTreeSet<String>>,
     /// [`Node::pwd_bytes`] for `PWD` itself, and for the variables that environment files derive from it.
     pwd_bytes: BTreeMap<String, usize>,
     unset: BTreeSet<String>,
@@ -52,6 +63,19 @@ impl Variables {
     pub(crate) fn new(values: BTreeMap<String, String>) -> Variables {
         let pwd_bytes = values.get("PWD").map(|path| ("PWD".to_owned(), path.len())).into_iter().collect();
         Variables { values, pwd_bytes, ..Variables::default() }
+    }
+
+    /// Returns the value of a variable, and records that the files use it.
+    pub(crate) fn get(&self, name: &str) -> Option<&String> {
+        self.used.borrow_mut().insert(name.to_owned());
+        self.values.get(name)
+    }
+
+    /// Returns the values that the files have used. The stack's name and the working directory are not variables of the stack.
+    pub(crate) fn used_values(&self) -> BTreeMap<String, String> {
+        let used = self.used.borrow();
+        let names = used.iter().filter(|name| ![PROJECT_NAME, "PWD"].contains(&name.as_str()));
+        names.filter_map(|name| Some((name.clone(), self.values.get(name)?.clone()))).collect()
     }
 
     /// Substitutes variables in all values of a tree.
@@ -106,7 +130,7 @@ impl Variables {
     /// Evaluates one reference. `inside` is the text between the braces, such as `NAME` or `NAME:-DEFAULT`.
     fn value(&mut self, inside: &str, at: &Place, more: &More, depth: usize) -> Result<Expanded> {
         let (name, operation) = inside.split_at(name_length(inside));
-        let outer = self.values.get(name);
+        let outer = self.get(name);
         let own = more.get(name);
         let value = if self.defaults.contains(name) { own.or(outer) } else { outer.or(own) }.cloned();
         let (value, rest) = match operation.strip_prefix(':') {
@@ -136,6 +160,7 @@ impl Variables {
                 self.expand(other, at, more, depth + 1)
             }
             (Some(("+", _)), None) => Ok(Expanded::default()),
+            (Some(("?", _)), None) if self.is_lenient => Ok(Expanded::default()),
             (Some(("?", "")), None) => at.refuse(format!("the variable {name} is required"), way),
             (Some(("?", why)), None) => at.refuse(format!("the variable {name} is required: {why}"), way),
             _ => Err(invalid()),
@@ -168,7 +193,7 @@ impl Variables {
                 _ if name.is_empty() || name.contains(char::is_whitespace) => {
                     return Err(at.says("this line must be NAME=value"));
                 }
-                None => self.values.get(name).cloned().map(Expanded::from),
+                None => self.get(name).cloned().map(Expanded::from),
                 Some(value) if raw => Some(value.to_owned().into()),
                 Some(value) if value.starts_with(['"', '\'']) => {
                     let opening = line.len() - value.len();

@@ -13,7 +13,7 @@ use api::{
     },
 };
 use host::clock;
-use ledger::{Command, Ledger, SecretKey};
+use ledger::{Command, Ledger, SecretKey, stacks::VARIABLES_SUFFIX};
 use model::error::{ErrorCode, Refusal};
 use tokio::task::spawn_blocking;
 
@@ -30,15 +30,20 @@ impl ChangeHandler for calls::SetSecret {
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let key = cx.key(&self.secret);
         let value = self.value.decode().ok_or_else(|| invalid("the value is not base64"))?;
-        crate::jobs::route_secrets::check_new_certificate(&cx.ledger(), &key, &value)?;
-        admission::check_new_secret(&cx.ledger(), &key, &value)?;
-        check_variables(&cx.ledger(), &key, &value)?;
+        check_new_value(&cx.ledger(), &key, &value)?;
         // Propose the change even if the value looks unchanged here, because this node may no longer be the
         // placer.
         let command = secrets::change(cx.cell, cx.identity, key.clone(), &value, self.by_run)?;
         let (_, changed) = cx.propose(command).await?;
         Ok(record_secret_change(cx, key, changed))
     }
+}
+
+/// Rejects a value that the jobs and routes which use the secret could not work with.
+pub(crate) fn check_new_value(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(), Refusal> {
+    crate::jobs::route_secrets::check_new_certificate(ledger, key, value)?;
+    admission::check_new_secret(ledger, key, value)?;
+    check_variables(ledger, key, value)
 }
 
 /// Rejects a new value that cannot be passed to a job as an environment variable. The job's tasks would be
@@ -79,7 +84,7 @@ impl ChangeHandler for calls::RemoveSecret {
 }
 
 /// Records the event and builds the response.
-fn record_secret_change(cx: &Context<'_>, key: SecretKey, changed: bool) -> SecretChanged {
+pub(crate) fn record_secret_change(cx: &Context<'_>, key: SecretKey, changed: bool) -> SecretChanged {
     let version = cx.ledger().secrets.get(&key).map(|record| record.version);
     if changed {
         let by = cx.stamp.principal.name();
@@ -112,6 +117,7 @@ impl DirectHandler for calls::ListSecrets {
                 }
             }
             let readable = ledger.secrets.iter().filter(|(key, _)| ledger.may_list_secret(&reader, key));
+            let readable = readable.filter(|(key, _)| !key.name.ends_with(VARIABLES_SUFFIX));
             let items = readable.map(|(key, record)| KnownSecret {
                 jobs: jobs.remove(&key).into_iter().flatten().collect(),
                 owner: key.owner,

@@ -166,7 +166,7 @@ impl Question {
             bytes += diff.tasks.iter().map(|task| TASK_DIFF_BYTES + task.text.len()).sum::<usize>();
             (bytes <= MAX_FRAME_BYTES).then_some(diff).ok_or_else(too_many_tasks)
         };
-        Ok(Diff { jobs: previews.map(diff).collect::<Result<_, Refusal>>()?, notes: Vec::new() })
+        Ok(Diff { jobs: previews.map(diff).collect::<Result<_, Refusal>>()?, ..Diff::default() })
     }
 
     pub(crate) fn whatif(

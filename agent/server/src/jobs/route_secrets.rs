@@ -18,18 +18,19 @@ use crate::request::context::Context;
 /// Checks that each secret that the jobs name in `tls` is a valid certificate for its route.
 pub(crate) async fn check_certificates(
     cx: &Context<'_>,
+    ledger: &Ledger,
     owner: &str,
     documents: &[JobDocument],
 ) -> Result<(), Refusal> {
     // The submission is denied later. A refusal from here would describe another owner's secret.
-    if !cx.ledger().acts_for(&cx.stamp.principal, owner) {
+    if !ledger.acts_for(&cx.stamp.principal, owner) {
         return Ok(());
     }
     let routes: Vec<Route> = documents.iter().flat_map(|document| Route::all_in(document.json())).collect();
     for route in routes {
         let Some(Tls::Secret(name)) = &route.tls else { continue };
         let key = SecretKey { owner: owner.into(), name: name.clone() };
-        check_stored(cx.identity, &cx.ledger(), &route, &key)?;
+        check_stored(cx.identity, ledger, &route, &key)?;
         // A call can have many routes, and must not hold up other requests.
         tokio::task::yield_now().await;
     }

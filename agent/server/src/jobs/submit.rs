@@ -14,7 +14,7 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::JobKey,
     image::Pinned,
-    job::document::MAX_JOB_TASKS,
+    job::{document::MAX_JOB_TASKS, stack::STACK_LABEL},
 };
 use serde_json::json;
 
@@ -31,6 +31,7 @@ use crate::{
         connection::Decided,
         context::{Context, owner_of},
     },
+    sources::seal,
 };
 
 pub(crate) fn check_count(count: u32) -> Result<(), Refusal> {
@@ -122,7 +123,6 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
     alerts::check_within_budget(cx, rules).await?;
     let images = cx.forwarded.images.clone().unwrap_or_default();
     let mut completed: Vec<JobDocument> = jobs.iter().map(|job| job.document.clone()).collect();
-    route_secrets::check_certificates(cx, &owner, &completed).await?;
     let mut notes = defaults::limit_notes(cx, &completed).await;
     notes.extend(mirror_notes(cx, &owner, &completed).await);
     notes.extend(defaults::add_bands(&cx.ledger(), &cx.stamp.principal, &owner, &mut completed));
@@ -139,6 +139,7 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
                 Some(record) if call.keep_images => record.images.clone(),
                 _ => digests_of(&job, &images),
             };
+            let images = seal::with_earlier_digests(images, &ledger, &key, call.release.as_deref());
             let origin = match ledger.jobs.get(&key) {
                 // The ledger does not run a job again that has an origin.
                 Some(record) if rerun && call.keep_origin && record.is_finished() => None,
@@ -157,9 +158,17 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
     let before = cx.ledger();
     notes.extend(jobs.iter().find_map(|new| defaults::namesake_note(&before, &new.job)));
     let alone = rerun && jobs.iter().all(|job| job.origin.is_none());
-    let command = Command::Submit(Submissions { jobs: jobs.clone(), again, force, release: None, alone });
+    let dropped = dropped(&before, &jobs, call.release.as_ref().map(|inputs| inputs.stack.as_str()));
+    let release = match &call.release {
+        Some(inputs) => Some(Box::new(seal::new_release(cx, &owner, inputs, &dropped)?)),
+        None => None,
+    };
+    let command = Command::Submit(Submissions { jobs: jobs.clone(), again, force, release, alone });
+    route_secrets::check_certificates(cx, &cx.ledger_with_secrets_of(&command), &owner, &completed).await?;
     let (stored, any_changed) = cx.propose_jobs(command, &documents).await?;
     let now = cx.ledger();
+    notes
+        .extend(call.release.iter().flat_map(|inputs| seal::record_new_secrets(cx, &before, &owner, inputs)));
     let submitted = |job: &JobKey, document: &JobDocument| {
         let record = now.jobs.get(job);
         // The ledger's response about a single job stays correct after a retry, or after a later change.
@@ -198,16 +207,20 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
     let begun = jobs.iter().find_map(|new| crate::stacks::begun_release(cx, &before, &new.job));
     let release =
         begun.or_else(|| jobs.iter().find_map(|new| crate::stacks::running_release(&now, &new.job)));
-    Ok(SubmittedAll { jobs: submitted, dropped: dropped(&now, &jobs), notes, release })
+    Ok(SubmittedAll { jobs: submitted, dropped, notes, release })
 }
 
-/// The jobs that earlier runs of the same configurations have submitted, and this one has not.
-fn dropped(ledger: &Ledger, jobs: &[Submission]) -> Vec<String> {
+/// The jobs that earlier runs of the same configurations have submitted, and this one has not. The Compose files of
+/// `stack` count as the same configuration in any folder.
+fn dropped(ledger: &Ledger, jobs: &[Submission], stack: Option<&str>) -> Vec<String> {
     let mut origins: Vec<&Origin> = jobs.iter().filter_map(|job| job.origin.as_ref()).collect();
     origins.dedup();
     let Some(first) = jobs.first().filter(|_| !origins.is_empty()) else { return Vec::new() };
     let is_dropped = |(job, record): &(&JobKey, &Arc<JobRecord>)| {
-        let is_from = |origin: &Origin| origins.iter().any(|new| new.is_same_set(origin));
+        let is_from = |origin: &Origin| match stack {
+            Some(stack) => record.released_with() == Some(stack) && origin.selectors == [STACK_LABEL],
+            None => origins.iter().any(|new| new.is_same_set(origin)),
+        };
         !record.is_ended() && !jobs.iter().any(|new| new.job == **job) && record.origin().is_some_and(is_from)
     };
     ledger.jobs_of(&first.job.owner).filter(is_dropped).map(|(job, _)| job.name.clone()).collect()

@@ -17,6 +17,14 @@ const CHECKED_BY_LEDGER: [Verb; 6] = [
     calls::RemoveSecret::VERB,
 ];
 
+/// The verbs that name a stack. Their handlers compare it with the token's stack.
+const CHECKED_BY_HANDLER: [Verb; 4] = [
+    calls::ShowSource::VERB,
+    calls::ListVariables::VERB,
+    calls::ChangeStack::VERB,
+    calls::RollBackStack::VERB,
+];
+
 /// Checks an action of an API token that the ledger knows.
 pub(super) fn check_rights(ledger: &Ledger, token: &Principal, action: &Action) -> Result<(), Refusal> {
     let verb = action.verb;
@@ -37,6 +45,7 @@ pub(super) fn check_rights(ledger: &Ledger, token: &Principal, action: &Action) 
     }
     match &action.job {
         Some(job) => ledger.check_stack_job(token, job),
+        None if CHECKED_BY_HANDLER.contains(&verb) => Ok(()),
         None if has_stack && !CHECKED_BY_LEDGER.contains(&verb) => Err(denied()),
         None => Ok(()),
     }

@@ -13,7 +13,7 @@ use agent_member::{
 };
 use api::{Call, EventRecord, JobDocument, JobName, Request};
 use host::clock;
-use ledger::{Answer, Command, Entry, Ledger, RequestStamp};
+use ledger::{Answer, Command, Entry, Ledger, RequestStamp, SecretRecord, Submissions};
 use model::{
     error::Refusal,
     ids::{JobKey, RequestId, Uid, Version},
@@ -92,6 +92,29 @@ impl<'a> Context<'a> {
         self.cell.state()
     }
 
+    /// The ledger as if it already had the secrets that a release sets. The routes of the same release may use them.
+    pub(crate) fn ledger_with_secrets_of(&self, command: &Command) -> Arc<Ledger> {
+        let mut ledger = self.ledger();
+        let Command::Submit(Submissions { jobs, release: Some(release), .. }) = command else {
+            return ledger;
+        };
+        let Some(first) = jobs.first() else { return ledger };
+        for new in &release.secrets {
+            let record = SecretRecord {
+                version: 1,
+                index: 0,
+                at_ms: 0,
+                by: None,
+                bytes: new.bytes,
+                sealed: new.sealed.clone(),
+                by_run: true,
+                earlier: Vec::new(),
+            };
+            Arc::make_mut(&mut ledger).secrets.insert(&first.job.sibling(&new.name), record);
+        }
+        ledger
+    }
+
     /// The caller's name, for use in event texts.
     pub(crate) fn by(&self) -> &str {
         &self.stamp.principal.0
@@ -153,7 +176,7 @@ impl<'a> Context<'a> {
         self.ledger().authorize_parsed(&self.stamp.principal, &command, &|json| {
             by_name.get(&json["name"].as_str()).filter(|document| document.json() == json)?.job().ok()
         })?;
-        admission::check_routes(&self.ledger(), &command.documents(), |sealed| {
+        admission::check_routes(&self.ledger_with_secrets_of(&command), &command.documents(), |sealed| {
             secrets::open(self.identity, sealed).ok()
         })?;
         self.share_jobs(documents);

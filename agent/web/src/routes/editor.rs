@@ -1,6 +1,6 @@
 //! The routes of the page's editor, which works with text instead of documents.
 
-mod parser;
+pub(crate) mod parser;
 mod prepare;
 
 use std::collections::BTreeMap;
@@ -169,5 +169,6 @@ async fn submission(context: &Context, edit: Edit) -> Result<calls::RunAll, Refu
         again: false,
         force: false,
         rerun: false,
+        release: None,
     })
 }

@@ -69,7 +69,9 @@ pub(super) fn routes() -> Vec<Route> {
             for document in documents {
                 jobs.push(RunJob { read: version(c, &owner, &document).await?, document, origin: None });
             }
-            calls::RunAll { jobs, owner, keep_images: false, keep_origin: false, again, force, rerun: false }
+            calls::RunAll {
+                jobs, owner, keep_images: false, keep_origin: false, again, force, rerun: false, release: None,
+            }
         })
         .dry_run::<Diff>(),
         route!(POST "/v1/jobs/{owner}/{name}/set", "Changes individual values of a job", (

@@ -1,5 +1,6 @@
 //! Arguments of the commands for jobs and their updates.
 
+pub(crate) mod env;
 pub(crate) mod render;
 pub(crate) mod run;
 pub(crate) mod select;

@@ -258,6 +258,9 @@ pub(crate) enum Cell {
     Context {
         /// The context to select; `local` is this machine's agent
         name: Option<String>,
+        /// Remember this owner for the stacks of Compose files; your own name forgets it
+        #[arg(long, value_name = "OWNER", requires = "name", value_parser = crate::args::cell::parse_user_name)]
+        owner: Option<String>,
     },
     /// Set, list and delete alert rules and receivers
     #[command(

@@ -58,8 +58,13 @@ async fn check_cell(args: &Run, session: &Session) -> Result<(), Failure> {
     let mut sets = args.set.clone();
     sets.extend(args.count.map(DocumentOverride::count));
     let documents: Vec<Value> = if compose_file::is_compose(&args.sources)? {
-        let request =
-            Request { files: &args.sources, options: &args.compose, owner: args.owner.as_ref(), sets: &sets };
+        let request = Request {
+            files: &args.sources,
+            options: &args.compose,
+            owner: args.owner.as_ref(),
+            sets: &sets,
+            on_changes: args.on_changes(),
+        };
         compose_file::draft_documents(&request)
     } else {
         let described = configuration::read(&args.sources, &args.allow_read, &sets, session).await?;

@@ -11,7 +11,10 @@ use api::{
 use serde_json::json;
 
 use super::jobs::{run::default_file::files_of_default_stack, targets::Resolved};
-use crate::{args::jobs::stack::Stack, failure::Failure, input::compose_file, output, session::Session};
+use crate::{
+    args::jobs::stack::Stack, context::remembered_owner, failure::Failure, input::compose_file, output,
+    session::Session,
+};
 
 pub(crate) async fn request(verb: Stack, session: &Session) -> Result<(), Failure> {
     match verb {
@@ -27,6 +30,7 @@ pub(crate) async fn request(verb: Stack, session: &Session) -> Result<(), Failur
             let call = calls::ListReleases { stack: named_or_default(stack)? };
             session.show(call, |list| output::stacks::history(list, SystemTime::now())).await
         }
+        Stack::Source { stack } => super::sources::source(named_or_default(stack)?, session).await,
     }
 }
 
@@ -36,6 +40,7 @@ pub(crate) fn describe(verb: &Stack) -> String {
         Stack::Ls => "list stacks".into(),
         Stack::Show { .. } => "show the stack".into(),
         Stack::History { .. } => "list the releases".into(),
+        Stack::Source { .. } => "show the source".into(),
     }
 }
 
@@ -43,7 +48,10 @@ pub(crate) fn describe(verb: &Stack) -> String {
 pub(crate) fn named_or_default(stack: Option<JobName>) -> Result<JobName, Failure> {
     match stack {
         Some(stack) => Ok(stack),
-        None => Ok(JobName { owner: None, name: compose_file::stack_name(&files_of_default_stack()?)? }),
+        None => Ok(JobName {
+            owner: remembered_owner(),
+            name: compose_file::stack_name(&files_of_default_stack()?)?,
+        }),
     }
 }
 

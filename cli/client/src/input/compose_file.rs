@@ -3,6 +3,8 @@
 
 mod architecture;
 mod disk;
+mod record;
+pub(crate) mod stored;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +14,8 @@ use std::{
 };
 
 use api::{
-    JobName, calls,
+    JobName,
+    calls::{self, ReleaseInputs},
     documents::{
         List,
         images::ImagePorts,
@@ -27,7 +30,10 @@ use ledger::Origin;
 use model::job::stack::STACK_LABEL;
 use serde_json::Value;
 
-use self::disk::RealDisk;
+use self::{
+    disk::RealDisk,
+    stored::{Converter, Finished, OnChanges},
+};
 use crate::{
     args::jobs::stack::ComposeOptions,
     document,
@@ -50,6 +56,7 @@ pub(crate) struct Request<'a> {
     pub(crate) owner: Option<&'a String>,
     /// Overrides that apply to every job.
     pub(crate) sets: &'a [DocumentOverride],
+    pub(crate) on_changes: OnChanges,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,6 +80,10 @@ pub(crate) struct Converted {
     /// The images of the services with `build`.
     pub(crate) builds: BTreeSet<String>,
     pub(crate) places: Places,
+    /// The source and the variables, or `None` if the cell records no releases.
+    pub(crate) release: Option<ReleaseInputs>,
+    /// How these differ from what the cell has, as the lines of a patch.
+    pub(crate) patch: Vec<String>,
 }
 
 /// The source locations of the converted jobs.
@@ -147,7 +158,13 @@ pub(crate) async fn read(
     facts.volumes.extend(cell.iter().flat_map(|(_, volumes)| volumes.iter().cloned()));
     // Validate the files before building anything. Skip `domain` for now, because its port may come from the
     // image.
-    let draft = compose::convert(&input, &disk, &facts).map_err(failure)?;
+    let mut converter = Converter::new(input, &disk, request.owner, purpose, session).await?;
+    let offered = converter.convert(&facts)?;
+    if purpose == Purpose::Run {
+        offered.check_size()?;
+    }
+    converter.settle_changes(&offered, request, purpose)?;
+    let draft = converter.convert(&facts)?.stack;
     check(&draft, |key| key != "domain").map_err(Failure::Configuration)?;
     note_outside_paths(&draft, &disk);
     let jobs = match cell {
@@ -156,7 +173,7 @@ pub(crate) async fn read(
             disk.match_architecture(session).await?;
             if draft.has_node_paths() {
                 facts.other_jobs = jobs_of_other_stacks(&draft, &jobs, session).await?;
-                compose::convert(&input, &disk, &facts).map_err(failure)?;
+                converter.convert(&facts)?;
             }
             if purpose == Purpose::Run {
                 build_images(&draft, session).await?;
@@ -171,8 +188,10 @@ pub(crate) async fn read(
             Vec::new()
         }
     };
-    let stack = compose::convert(&input, &disk, &facts).map_err(failure)?;
-    check(&stack, |_| true).map_err(Failure::Configuration)?;
+    let last = converter.convert(&facts)?;
+    check(&last.stack, |_| true).map_err(Failure::Configuration)?;
+    let Finished { files, release, patch } = converter.finish(&last, request, &facts)?;
+    let stack = last.stack;
     let new = stack.jobs.iter().filter(|job| jobs.iter().all(|known| known.name != job.name));
     let mut notes: Vec<&Message> = stack.notes.iter().chain(new.flat_map(|job| &job.remarks)).collect();
     notes.sort_by_key(|note| (&note.place.source.path, note.place.span.start));
@@ -188,12 +207,10 @@ pub(crate) async fn read(
     let builds = image_names(&stack);
     let origin = Origin {
         file: first.display().to_string(),
-        digest: oci_image::digest::Digest::of(Value::from(documents.clone()).to_string().as_bytes()).hex(),
+        digest: oci_image::digest::Digest::of(Value::from(documents).to_string().as_bytes()).hex(),
         arguments: [(STACK_LABEL.to_owned(), stack.name)].into(),
         selectors: vec![STACK_LABEL.to_owned()],
     };
-    let files = documents.into_iter().map(|document| jobfile::from_document(document, "--set", request.sets));
-    let files = files.collect::<Result<_, _>>()?;
     let running = jobs.iter().filter(|job| !job.has_ended()).map(|job| job.name.clone()).collect();
     Ok(Converted {
         builds,
@@ -203,12 +220,20 @@ pub(crate) async fn read(
         running,
         secrets: stack.secrets,
         places: Places(stack.jobs),
+        release,
+        patch,
     })
 }
 
 /// Returns the name of the stack that the files describe, without converting its services.
 pub(crate) fn stack_name(files: &[String]) -> Result<String, Failure> {
-    let request = Request { files, options: &ComposeOptions::default(), owner: None, sets: &[] };
+    let request = Request {
+        files,
+        options: &ComposeOptions::default(),
+        owner: None,
+        sets: &[],
+        on_changes: OnChanges::Ask,
+    };
     let (input, first) = input(&request, Purpose::Show)?;
     let disk = RealDisk::new(Readable::new(first.parent().unwrap_or(&first), &input.files));
     compose::stack_name(&input, &disk).map_err(failure)
@@ -248,6 +273,7 @@ fn input(request: &Request<'_>, purpose: Purpose) -> Result<(Input, PathBuf), Fa
         env_files: request.options.env_file.clone(),
         variables: default_pwd.into_iter().chain(variables).collect(),
         converts_traefik_labels: purpose == Purpose::Convert,
+        ..Input::default()
     };
     Ok((input, directory.join(absolute.file_name().unwrap_or_default())))
 }

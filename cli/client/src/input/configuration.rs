@@ -25,7 +25,7 @@ use tokio::{sync::mpsc::unbounded_channel, task::spawn_blocking};
 use crate::{
     args::values::names::is_configuration,
     failure::Failure,
-    input::compose_file::{self, Converted, Purpose, Request},
+    input::compose_file::{self, Converted, Purpose, Request, stored::OnChanges},
     jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError},
     os,
     session::Session,
@@ -52,7 +52,13 @@ pub(crate) async fn read(
     session: &Session,
 ) -> Result<Vec<Described>, Failure> {
     if compose_file::is_compose(paths)? {
-        let request = Request { files: paths, options: &Default::default(), owner: None, sets };
+        let request = Request {
+            files: paths,
+            options: &Default::default(),
+            owner: None,
+            sets,
+            on_changes: OnChanges::Ask,
+        };
         let converted = compose_file::read(&request, Purpose::Show, session).await?;
         note_uncompared_secrets(&converted);
         return Ok(of_stack(converted));

@@ -244,6 +244,38 @@ secrets: { pw: { file: pw } }
 
 #[testing::needs(root, tools)]
 #[test]
+fn a_colleague_deploys_without_the_variables_and_is_asked_before_they_replace_one() {
+    let (node, ann) = start();
+    let file = "name: shop
+services:
+  web: { image: 'hello:1', scale: 0, environment: { PW: '${PW:?}' }, env_file: app.env }
+";
+    let own = write(node.dir.path(), "own/compose.yaml", file);
+    write(node.dir.path(), "own/.env", "PW=production");
+    write(node.dir.path(), "own/app.env", "MODE=a");
+    done(ann.command(&["up", &own]));
+
+    let clone = write(node.dir.path(), "clone/compose.yaml", file);
+    let up = |options: &[&str]| text(&node.covey(&[&["up", clone.as_str()][..], options].concat()));
+    assert!(up(&[]).contains("--owner ann"));
+    let said = up(&["--owner", "ann"]);
+    assert!(said.contains("is unchanged") && !said.contains("release 2"), "{said}");
+    write(node.dir.path(), "clone/.env", "PW=development");
+    let said = up(&["--owner", "ann"]);
+    assert!(said.contains("PW, which ann set") && said.contains("--keep-changes"), "{said}");
+    assert!(up(&["--owner", "ann", "--keep-changes"]).contains("is unchanged"));
+
+    let values = || done(ann.command(&["env", "ls", "--stack", "shop", "--show-values"]));
+    assert!(values().contains("production"));
+    assert!(!done(ann.command(&["env", "ls", "--stack", "shop"])).contains("production"));
+    assert!(done(ann.command(&["env", "set", "PW=rotated", "--stack", "shop"])).contains("changed shop-web"));
+    done(ann.command(&["rollback", "shop", "1"]));
+    assert!(values().contains("rotated"));
+    assert_eq!(done(ann.command(&["stack", "source", "shop"])).trim(), file.trim());
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn a_version_that_publishes_a_closed_port_is_rolled_back() {
     let node = Node::start("cpu=2,memory=2GiB");
     let run = |ports: &str, deadline: &str| {

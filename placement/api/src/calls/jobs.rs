@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    NamedImages,
+    NamedImages, ReleaseInputs,
     declaration::calls,
     route::{Change, Direct, Read, Stream},
 };
@@ -30,7 +30,7 @@ const JOB_NAMES: Texts = Texts { count: MAX_JOBS, bytes: MAX_NAME };
 const RESUME: Verb = Verb::new("resume", Need::Change, Audited::AtEnd);
 const PROMOTE: Verb = Verb::new("promote", Need::Change, Audited::AtEnd);
 const ABORT: Verb = Verb::new("abort", Need::Change, Audited::AtEnd);
-const ROLLBACK: Verb = Verb::new("rollback", Need::Change, Audited::AtEnd);
+pub(super) const ROLLBACK: Verb = Verb::new("rollback", Need::Change, Audited::AtEnd);
 
 calls! {
     /// Calls that submit, change and show jobs.
@@ -140,6 +140,9 @@ calls! {
         /// with an origin.
         #[serde(default, skip_serializing_if = "model::is_default")]
         rerun: bool,
+        /// Set if the jobs are a whole stack that was converted from Compose files.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        release: Option<Box<ReleaseInputs>>,
     } -> SubmittedAll {
         route: Change,
         verb: Verb::new("run", Need::Change, Audited::AtEnd),
@@ -147,6 +150,7 @@ calls! {
         action: |call, action| action.submitting(&call.owner, call.jobs.iter().map(|job| &job.document)),
         events: ["submitted"],
         images: |call| NamedImages::OfJobs(call.jobs.iter().map(|job| &job.document).collect()),
+        uses_sealed_values: true,
     }
 
     /// Stops a job, or one of its tasks.
@@ -286,6 +290,7 @@ impl RunAll {
             again: false,
             force: false,
             rerun: true,
+            release: None,
         }
     }
 

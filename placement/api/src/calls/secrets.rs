@@ -31,7 +31,7 @@ calls! {
     pub struct SetSecret {
         secret: JobName [MAX_SECRET_NAME],
         value: Secret [Base64 { bytes: MAX_SECRET_BYTES }],
-        /// `covey run` sets the secret from a Compose file. Rolling back its jobs restores the previous value.
+        /// `covey run` sets the secret from a Compose file. `covey down` deletes such a secret.
         #[serde(default)]
         by_run: bool,
     } -> SecretChanged {

@@ -12,6 +12,9 @@ pub struct Diff {
     /// What the user should know before they submit, such as volumes that would start empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The changes of a stack's Compose files and variables, as the lines of a patch. Only `covey diff` sets it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub source: Vec<String>,
 }
 
 /// What a submission would change in one job.

@@ -108,7 +108,7 @@ impl Service<'_> {
         let text = match (definition.text_of("content")?, definition.text_of("environment")?) {
             (None, Some(variable)) => {
                 let unset = || definition.at.says(format!("the variable {variable} is not set"));
-                Some(project.variables.values.get(variable).ok_or_else(unset)?.clone())
+                Some(project.variables.get(variable).ok_or_else(unset)?.clone())
             }
             (content, _) => content.map(str::to_owned),
         };
@@ -133,13 +133,15 @@ impl Service<'_> {
                 return definition.at.refuse(text, "use `content`, or deploy the file with `covey run`");
             }
             ("secrets", file, text) => {
-                let read =
-                    file.map(|file| project.disk.read(&file).map_err(|why| unreadable(why.to_string())));
+                let value = match file {
+                    Some(file) => {
+                        project.disk.read_secret(&file).map_err(|why| unreadable(why.to_string()))?
+                    }
+                    None => text.map(String::into_bytes),
+                };
                 let name = format!("{}.{name}", project.name);
                 entry["name"] = name.as_str().into();
-                project
-                    .secrets
-                    .insert(name, read.transpose()?.unwrap_or(text.unwrap_or_default().into_bytes()));
+                project.secrets.extend(value.map(|value| (name, value)));
             }
             (_, None, Some(text)) => entry["content"] = text.into(),
             (_, Some(file), _) => {

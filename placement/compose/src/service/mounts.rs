@@ -428,8 +428,8 @@ impl Service<'_> {
 
     /// Mounts an absolute path from the node.
     fn mount_host_path(&mut self, mount: &Mount<'_>, path: &str, project: &mut Project<'_>) -> Result {
-        let home = project.variables.values.get("HOME").map_or("/root", String::as_str);
-        let path = path.strip_prefix('~').map_or_else(|| path.to_owned(), |rest| format!("{home}{rest}"));
+        let home = || project.variables.get("HOME").map_or("/root", String::as_str);
+        let path = path.strip_prefix('~').map_or_else(|| path.to_owned(), |rest| format!("{}{rest}", home()));
         if ["docker.sock", "podman.sock"].iter().any(|socket| path.ends_with(socket)) {
             let hint = docker_socket::advice(self.node.text_of("image")?.unwrap_or(self.name));
             return mount

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{Project, Service};
 use crate::{
-    load,
+    Content, FileVariable, load,
     message::{Place, Result},
     units::{self, literal},
     variables::Variables,
@@ -18,8 +18,7 @@ use crate::{
 pub(super) fn pairs<'a>(node: &'a Node, client: &Variables) -> Result<Vec<(&'a str, String, &'a Place)>> {
     let mut all = Vec::new();
     for (name, value) in node.entries()? {
-        let text =
-            if value.is_null() { client.values.get(name).cloned() } else { Some(value.text()?.to_owned()) };
+        let text = if value.is_null() { client.get(name).cloned() } else { Some(value.text()?.to_owned()) };
         all.extend(text.map(|text| (name, text, &value.at)));
     }
     Ok(all)
@@ -67,13 +66,19 @@ impl Service<'_> {
         let mut values = BTreeMap::new();
         for item in service.items_of("env_file")? {
             let path = item.at.resolve(item.get("path").unwrap_or(item).text()?);
-            if item.flag_of("required")? == Some(false) && project.disk.is_directory(&path).is_none() {
+            if item.flag_of("required")? == Some(false) && !project.disk.has_file(&path, Content::Variables) {
                 continue;
             }
-            let source = load::read(project.disk, &path, &path, Some(&item.at))?;
+            let source = load::read(project.disk, Content::Variables, &path, &path, Some(&item.at))?;
             let raw = item.text_of("format")? == Some("raw");
             for name in project.variables.read_file(&source, raw, &mut values)? {
-                self.set(&["task", "env", &name], literal(&values[&name]), &item.at);
+                let written = &values[&name];
+                let value = project.variables.overrides.get(&name).unwrap_or(written);
+                self.set(&["task", "env", &name], literal(value), &item.at);
+                project
+                    .variables
+                    .of_files
+                    .insert(name, FileVariable { value: written.clone(), file: path.clone() });
             }
         }
         let Some(node) = service.get("environment") else { return Ok(()) };

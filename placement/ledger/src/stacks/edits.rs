@@ -29,6 +29,13 @@ pub struct Edit {
 }
 
 impl Edit {
+    /// Returns the edits that turn one document of a job into another.
+    pub fn between(job: &str, old: &Value, new: &Value) -> Vec<Edit> {
+        let mut found = Vec::new();
+        differences(Edit { job: job.into(), ..Edit::default() }, old, new, &mut found);
+        found
+    }
+
     /// Whether a document already has this value.
     pub fn is_in(&self, document: &Value) -> bool {
         *self.path.iter().fold(document, |table, key| &table[key]) == self.value

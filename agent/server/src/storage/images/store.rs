@@ -342,7 +342,7 @@ async fn check_not_outdated(
 }
 
 /// Resolves an image name for the client, if they may use that image.
-async fn resolve(cx: &Context<'_>, images: &Images, name: &str) -> Result<String, Refusal> {
+pub(crate) async fn resolve(cx: &Context<'_>, images: &Images, name: &str) -> Result<String, Refusal> {
     super::visibility::check(cx, name)?;
     let user = namespace(cx);
     if user.is_some() {

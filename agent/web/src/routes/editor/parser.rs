@@ -18,12 +18,26 @@ pub(super) async fn run<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
     let login_permit = context.client.account.parser.clone().acquire_owned().await.map_err(failed)?;
+    parse_in_thread(move || {
+        let result = work();
+        drop(login_permit);
+        result
+    })
+    .await
+}
+
+/// Runs a parser on one of the few threads that are reserved for the texts of users.
+///
+/// # Errors
+/// Fails if the thread cannot start, or if `work` panics.
+pub async fn parse_in_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Refusal> {
     let thread_permit = THREADS.acquire().await.map_err(failed)?;
     let parse = move || {
         let result = work();
-        // The thread owns the permits, so a client cannot start more threads by disconnecting.
+        // The thread owns the permit, so a client cannot start more threads by disconnecting.
         drop(thread_permit);
-        drop(login_permit);
         result
     };
     in_thread(parse).await

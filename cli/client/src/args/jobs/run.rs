@@ -9,7 +9,7 @@ use clap::Args;
 
 use self::image::ImageOptions;
 use super::wait_options::WaitOptions;
-use crate::{args::number, jobfile::DocumentOverride};
+use crate::{args::number, input::compose_file::stored::OnChanges, jobfile::DocumentOverride};
 
 /// Create or update a job from a file, or run a command once in an image
 ///
@@ -30,7 +30,7 @@ use crate::{args::number, jobfile::DocumentOverride};
 /// Compose files are merged. Without a file, covey looks for compose.yaml in this directory and above it.
 ///
 /// Several files are accepted together or not at all. A job with `after = ["db"]` is started or updated once
-/// db is ready. Jobs with the same `stack` are rolled back together.
+/// db is ready. The jobs of a stack are released together: if one fails, all of them are rolled back.
 ///
 /// With several -c options, the command deploys to one cell after the other. It waits in each cell as with
 /// --wait, and stops at the first rollback or other failure.
@@ -83,8 +83,17 @@ pub(crate) struct Run {
     #[arg(long)]
     pub(crate) force: bool,
     /// Stop jobs that this configuration created earlier but no longer describes
-    #[arg(long)]
+    #[arg(long, alias = "remove-orphans")]
     pub(crate) prune: bool,
+    /// Undo changes that were made outside of your files, such as a `covey set`
+    #[arg(long, help_heading = "Compose files")]
+    pub(crate) overwrite: bool,
+    /// Keep changes that were made outside of your files
+    #[arg(long, conflicts_with = "overwrite", help_heading = "Compose files")]
+    pub(crate) keep_changes: bool,
+    /// Describe the release in the stack's history
+    #[arg(long, value_name = "TEXT", help_heading = "Compose files")]
+    pub(crate) message: Option<String>,
     /// Submit the job for another owner, such as a team [default: you]
     #[arg(long, value_name = "OWNER", value_parser = crate::args::cell::parse_user_name)]
     pub(crate) owner: Option<String>,
@@ -101,6 +110,14 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    pub(crate) fn on_changes(&self) -> OnChanges {
+        match (self.overwrite, self.keep_changes) {
+            (true, _) => OnChanges::Overwrite,
+            (_, true) => OnChanges::Keep,
+            _ => OnChanges::Ask,
+        }
+    }
+
     /// Completes "cannot …" in error messages.
     pub(crate) fn action(&self) -> String {
         let sources: Vec<&str> = self.sources.iter().chain(&self.file).map(String::as_str).collect();

@@ -51,4 +51,11 @@ pub(crate) enum Stack {
         #[arg(value_parser = parse_job)]
         stack: Option<JobName>,
     },
+    /// Print the Compose files of the release that a stack is on
+    #[command(after_help = "Example: covey stack source shop > compose.yaml")]
+    Source {
+        /// Name of the stack [default: the stack of compose.yaml]
+        #[arg(value_parser = parse_job)]
+        stack: Option<JobName>,
+    },
 }

@@ -21,17 +21,20 @@ pub(crate) struct OfJob {
     pub(crate) job: JobName,
 }
 
-/// Roll back a job, or the last deployment of a stack
+/// Roll back a job, or a whole stack
 ///
 /// While an update is in progress, this is the same as `covey job abort`. Otherwise all tasks get the previous
 /// version, or the one that you give, without stages. `covey job history` lists the versions.
 ///
-/// In a stack, only the jobs that got a new version in the last deployment are rolled back.
+/// A stack returns to its previous release, or to the one that you give. `covey stack history` lists them. Steps such as
+/// migrations are not undone. Unless you give a release, a service with a volume stays on its new image.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey rollback web\n  covey rollback web 4")]
+#[command(
+    after_help = "Examples:\n  covey rollback web\n  covey rollback web 4\n  covey rollback shop --wait"
+)]
 #[command(override_usage = "covey rollback [OPTIONS] [NAME]... [VERSION]")]
 pub(crate) struct Rollback {
-    /// Jobs, stacks or files. A version may follow one job [default: the one that ran previously]
+    /// Jobs, stacks or files. A version or release may follow one name [default: the one that ran previously]
     #[arg(value_name = "NAME", required_unless_present = "selector")]
     words: Vec<String>,
     /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs

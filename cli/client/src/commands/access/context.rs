@@ -113,6 +113,7 @@ pub(crate) fn endpoint(
         return Err(model::error::Refusal::new(ErrorCode::Denied, message, Some(&hint)).into());
     }
     output::set_current_user(me.principal.owner());
+    crate::context::set_remembered_owner(context.owner.clone());
     let nodes = node.map_or_else(|| context.nodes.clone(), |node| vec![node.to_owned()]);
     Ok(Endpoint::Remote(Box::new(RemoteCell::new(Login::new(store, name, context), nodes))))
 }
@@ -197,6 +198,7 @@ async fn request_context(
         key: key.pem(),
         certificate: new.certificate,
         authority: new.authority,
+        owner: None,
     })
 }
 
@@ -273,8 +275,17 @@ fn credentials(name: &str, context: Context) -> ContextCredentials {
     }
 }
 
-pub(crate) fn select(name: &str, out: &Output) -> Result<(), Failure> {
-    ContextStore::open()?.select(name)?;
+pub(crate) fn select(name: &str, owner: Option<String>, out: &Output) -> Result<(), Failure> {
+    let store = ContextStore::open()?;
+    if let Some(owner) = owner {
+        if name == LOCAL {
+            return Err(Failure::Arguments("only a context from `covey login` can remember an owner".into()));
+        }
+        let context = store.load(name)?;
+        let owner = Some(owner).filter(|owner| owner != context.principal.owner());
+        store.save(name, &Context { owner, ..context })?;
+    }
+    store.select(name)?;
     out.print(&json!({"context": name}), |_: &Value| match name {
         LOCAL => "commands now go to this machine's agent".to_owned(),
         name => format!("selected context {name}"),

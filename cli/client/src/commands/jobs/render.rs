@@ -6,7 +6,7 @@ use crate::{
     args::{self, values::names::is_configuration},
     failure::Failure,
     input::{
-        compose_file::{self, Purpose, Request},
+        compose_file::{self, Purpose, Request, stored::OnChanges},
         configuration::{self, evaluate, explain},
     },
     jobfile,
@@ -37,7 +37,13 @@ async fn convert(args: &args::Render, session: &Session) -> Result<(), Failure> 
     if !args.set.is_empty() || args.test || args.cell_facts.is_some() {
         return Err(Failure::Arguments("--set, --test and --cell-facts need a FILE.star".into()));
     }
-    let request = Request { files: &args.files, options: &args.compose, owner: None, sets: &[] };
+    let request = Request {
+        files: &args.files,
+        options: &args.compose,
+        owner: None,
+        sets: &[],
+        on_changes: OnChanges::Ask,
+    };
     let converted = compose_file::read(&request, Purpose::Convert, session).await?;
     for name in converted.secrets.keys() {
         say!("note: these job files need a secret: covey secret set {} < FILE", printable(name));

@@ -2,13 +2,13 @@
 
 pub(crate) mod default_file;
 
-use std::path::Path;
+use std::{path::Path, time::Instant};
 
 use api::{
     JobName, ReadVersion,
     calls::{self, RunJob},
     documents::{
-        change::{Submitted, SubmittedAll},
+        change::{ReleaseName, Submitted, SubmittedAll},
         job::JobState,
     },
 };
@@ -20,9 +20,17 @@ use model::{
 };
 use serde_json::json;
 
-use super::{once::once, stack, update, wait};
+use super::{
+    goal::time_left,
+    once::once,
+    stack::{self, Prepared},
+    update, wait,
+};
 use crate::{
-    args, document,
+    args::{self, jobs::wait_options::WaitOptions},
+    commands::stacks,
+    context::remembered_owner,
+    document,
     failure::Failure,
     input::{
         compose_file::{self, Places, Request},
@@ -48,23 +56,37 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
     }
     let mut sets = args.set.clone();
     sets.extend(args.count.map(DocumentOverride::count));
-    let (described, places) = if compose_file::is_compose(&args.sources)? {
-        let request =
-            Request { files: &args.sources, options: &args.compose, owner: args.owner.as_ref(), sets: &sets };
-        stack::prepare(&request, &args, session).await?
+    let prepared = if compose_file::is_compose(&args.sources)? {
+        args.owner = args.owner.or_else(remembered_owner);
+        let request = Request {
+            files: &args.sources,
+            options: &args.compose,
+            owner: args.owner.as_ref(),
+            sets: &sets,
+            on_changes: args.on_changes(),
+        };
+        match args.dry_run {
+            true => stack::preview(&request, session).await?,
+            false => stack::prepare(&request, &args, session).await?,
+        }
     } else if args.compose.is_set() {
         return Err(Failure::Arguments(
             "--stack, --profile and --env-file are only for Compose files".into(),
         ));
+    } else if args.overwrite || args.keep_changes || args.message.is_some() {
+        return Err(Failure::Arguments(
+            "--overwrite, --keep-changes and --message are only for Compose files".into(),
+        ));
     } else {
-        (configuration::read(&args.sources, &args.allow_read, &sets, session).await?, Places::default())
+        let jobs = configuration::read(&args.sources, &args.allow_read, &sets, session).await?;
+        Prepared { jobs, ..Prepared::default() }
     };
+    let Prepared { jobs: described, places, release, patch } = prepared;
     described.iter().for_each(|it| note_paths_without_backup(&it.file.job));
     if args.dry_run {
         let changes = update::changes(&described, args.owner, session).await;
-        return session
-            .out
-            .print(&changes.map_err(|why| with_line(why, &args.sources, &places))?, output::diff);
+        let changes = changes.map_err(|why| with_line(why, &args.sources, &places))?;
+        return session.out.print(&update::with_patch(changes, patch), output::diff);
     }
     let mut targets = Vec::new();
     let mut jobs = Vec::new();
@@ -76,6 +98,7 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
         targets.push((file.job, name));
     }
     let is_one = jobs.len() == 1 && jobs.iter().all(|job| job.origin.is_none());
+    let is_release = release.is_some();
     let call = calls::RunAll {
         jobs,
         owner: args.owner.clone(),
@@ -84,31 +107,52 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
         again: args.again,
         force: args.force,
         rerun: is_one,
+        release,
     };
     let mut done = session.ask(call).await.map_err(|why| with_line(why, &args.sources, &places))?;
     let all: SubmittedAll = document::read(&done)?;
     if is_one {
         done = json!(all.clone().into_only_job());
     }
-    let SubmittedAll { jobs: submitted, dropped, notes } = all;
+    let SubmittedAll { jobs: submitted, dropped, notes, release } = all;
     print_notes(&notes);
-    if args.prune {
+    if args.prune && !is_release {
         for name in &dropped {
             let job = JobName { owner: args.owner.clone(), name: name.clone() };
             session.ask(calls::Stop { job, index: None, prune: true }).await?;
         }
     }
     let lines = targets.iter().zip(&submitted).map(|((_, job), done)| report(&job.name, done));
-    let text = lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune);
-    if !args.waiting.wait {
-        return session.out.print_either(&done, &text);
-    }
+    let text = lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune, is_release);
     session.out.print_unless_json(&text)?;
+    let waiting = follow_release(release, args.owner.clone(), args.waiting, session).await;
+    let waiting = waiting.map_err(|why| with_line(why, &args.sources, &places))?;
+    if !waiting.wait {
+        return if session.out.is_json() { session.out.print_json(&done) } else { Ok(()) };
+    }
     let targets = targets.into_iter().zip(&submitted);
     let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version));
-    wait::until_settled(targets, args.waiting.timeout, session)
+    wait::until_settled(targets, waiting.timeout, session)
         .await
         .map_err(|why| with_line(why, &args.sources, &places))
+}
+
+/// Names the release that a submission belongs to, and waits for its end if the user asked for that. Returns `waiting` with
+/// the time that is left.
+pub(crate) async fn follow_release(
+    release: Option<ReleaseName>,
+    owner: Option<String>,
+    waiting: WaitOptions,
+    session: &Session,
+) -> Result<WaitOptions, Failure> {
+    let Some(ReleaseName { stack: name, number }) = release else { return Ok(waiting) };
+    let stack = JobName { owner, name };
+    session.out.print_unless_json(&output::printable(&format!("release {number} of {stack}")))?;
+    let began = Instant::now();
+    if waiting.wait {
+        stacks::wait::until_ended(&stack, number, waiting.timeout, session).await?;
+    }
+    Ok(WaitOptions { timeout: waiting.timeout.map(|timeout| time_left(timeout, began.elapsed())), ..waiting })
 }
 
 /// Prefixes an error with the line of the job file or Compose file that causes it.
@@ -129,7 +173,7 @@ fn with_line(mut failure: Failure, sources: &[String], places: &Places) -> Failu
 }
 
 /// Prints the cell's notes on a submission.
-pub(super) fn print_notes<'a>(notes: impl IntoIterator<Item = &'a String>) {
+pub(crate) fn print_notes<'a>(notes: impl IntoIterator<Item = &'a String>) {
     for note in notes {
         say!("note: {}", output::printable(note));
     }
@@ -161,10 +205,13 @@ async fn read_version(job: &JobName, session: &Session) -> Result<Option<ReadVer
 }
 
 /// Describes the jobs that earlier runs of these configurations created, but that they no longer define.
-fn about_dropped(names: &[String], stopped: bool) -> String {
+fn about_dropped(names: &[String], stopped: bool, is_release: bool) -> String {
     let names = names.join(", ");
     match (names.is_empty(), stopped) {
         (true, _) => String::new(),
+        (false, true) if is_release => {
+            format!("\nthe release stops {names}, which the files no longer describe; volumes are kept")
+        }
         (false, true) => {
             format!("\nstopped {names}, which the configuration no longer describes; volumes are kept")
         }

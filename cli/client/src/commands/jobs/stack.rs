@@ -1,6 +1,11 @@
 //! What `covey run` does before it submits a Compose file.
 
-use api::{JobName, calls};
+use std::{collections::BTreeMap, mem::take};
+
+use api::{
+    JobName, Secret,
+    calls::{self, ReleaseInputs},
+};
 use compose::Predecessor;
 use model::error::ErrorCode;
 use serde_json::{Value, json};
@@ -18,39 +23,73 @@ use crate::{
     session::Session,
 };
 
-/// Converts Compose files into jobs. Unless this is a dry run, also builds their images and sets their
-/// secrets.
+/// The jobs that a command submits or previews.
+#[derive(Default)]
+pub(crate) struct Prepared {
+    pub(crate) jobs: Vec<Described>,
+    pub(crate) places: Places,
+    /// Set for Compose files, if the cell records releases.
+    pub(crate) release: Option<Box<ReleaseInputs>>,
+    /// The changes of the stack's source, as the lines of a patch.
+    pub(crate) patch: Vec<String>,
+}
+
+/// Converts Compose files into jobs, and changes nothing.
+pub(crate) async fn preview(request: &Request<'_>, session: &Session) -> Result<Prepared, Failure> {
+    let mut converted = compose_file::read(request, Purpose::Show, session).await?;
+    configuration::note_uncompared_secrets(&converted);
+    let places = take(&mut converted.places);
+    let patch = take(&mut converted.patch);
+    Ok(Prepared { jobs: configuration::of_stack(converted), places, release: None, patch })
+}
+
+/// Converts Compose files into a release, and builds its images.
 pub(crate) async fn prepare(
     request: &Request<'_>,
     args: &Run,
     session: &Session,
-) -> Result<(Vec<Described>, Places), Failure> {
-    let Run { dry_run, prune, .. } = *args;
-    let mut converted =
-        compose_file::read(request, if dry_run { Purpose::Show } else { Purpose::Run }, session).await?;
-    if dry_run {
-        configuration::note_uncompared_secrets(&converted);
-    }
-    let secrets = std::mem::take(&mut converted.secrets);
-    let owner = request.owner.cloned();
-    let places = std::mem::take(&mut converted.places);
-    if !dry_run {
-        let documents: Vec<Value> = converted.files.iter().map(|file| file.document.clone()).collect();
-        check_cell(&documents, session).await?;
-        stop_predecessors(&converted, owner.as_ref(), prune, session).await?;
-    }
+) -> Result<Prepared, Failure> {
+    let mut converted = compose_file::read(request, Purpose::Run, session).await?;
+    let documents: Vec<Value> = converted.files.iter().map(|file| file.document.clone()).collect();
+    check_cell(&documents, session).await?;
+    let mut release = converted.release.take().map(Box::new);
+    replace_predecessors(&converted, release.as_deref_mut(), args, session).await?;
+    let secrets = take(&mut converted.secrets);
+    let places = take(&mut converted.places);
     let jobs = configuration::of_stack(converted);
-    if !dry_run && !secrets.is_empty() {
-        // Do a dry run first, so that no secret is changed for jobs that will be rejected.
-        update::changes(&jobs, owner.clone(), session).await.map_err(|why| places.add_to(why))?;
-        for (name, value) in secrets {
-            let shown = printable(&name).to_string();
-            if secrets::set(session, JobName { owner: owner.clone(), name }, &value, true).await?.changed {
-                say!("the secret {shown} has a new value");
-            }
+    match &mut release {
+        Some(release) => {
+            release.secrets =
+                secrets.into_iter().map(|(name, value)| (name, Secret::encode(&value))).collect();
+            release.message.clone_from(&args.message);
+            release.prune = args.prune;
+        }
+        None => {
+            say!("note: the cell stores no release, source or variables until `covey cell upgrade --finish`");
+            set_secrets(secrets, &jobs, args, session).await.map_err(|why| places.add_to(why))?;
         }
     }
-    Ok((jobs, places))
+    Ok(Prepared { jobs, places, release, patch: Vec::new() })
+}
+
+/// Sets a stack's secrets one by one, in a cell that records no releases yet.
+async fn set_secrets(
+    values: BTreeMap<String, Vec<u8>>,
+    jobs: &[Described],
+    args: &Run,
+    session: &Session,
+) -> Result<(), Failure> {
+    if !values.is_empty() {
+        // Do a dry run first, so that no secret is changed for jobs that will be rejected.
+        update::changes(jobs, args.owner.clone(), session).await?;
+    }
+    for (name, value) in values {
+        let shown = printable(&name).to_string();
+        if secrets::set(session, JobName { owner: args.owner.clone(), name }, &value, true).await?.changed {
+            say!("the secret {shown} has a new value");
+        }
+    }
+    Ok(())
 }
 
 /// Checks the key `cell` before anything is changed. The cell itself sees the jobs only after that.
@@ -66,20 +105,29 @@ pub(crate) async fn check_cell(documents: &[Value], session: &Session) -> Result
 }
 
 /// Stops the jobs whose data a renamed service takes over. They must stop first, because they may also hold
-/// its ports.
-async fn stop_predecessors(
+/// its ports. The release does that, unless a separate call has to hand the data over.
+async fn replace_predecessors(
     converted: &Converted,
-    owner: Option<&String>,
-    prune: bool,
+    mut release: Option<&mut ReleaseInputs>,
+    args: &Run,
     session: &Session,
 ) -> Result<(), Failure> {
     for Predecessor { job: name, successor, has_only_paths } in &converted.predecessors {
-        let job = JobName { owner: owner.cloned(), name: name.clone() };
+        let job = JobName { owner: args.owner.clone(), name: name.clone() };
         if converted.running.contains(name) {
-            if !prune {
+            if !args.prune {
                 let message = format!("{name} still runs, and has the data that {successor} would take over");
                 let hint = format!("add --prune, which stops {name}; its data is kept");
                 return Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)));
+            }
+            match release.as_deref_mut() {
+                Some(release) if !has_only_paths => {
+                    release.replaced.insert(name.clone());
+                    continue;
+                }
+                // Stopping the job makes a release of its own.
+                Some(release) => release.read = release.read.map(|read| read + 1),
+                None => {}
             }
             session.ask(calls::Stop { job: job.clone(), index: None, prune: true }).await?;
             say!("stopped {}", printable(name));

@@ -13,6 +13,7 @@ use crate::{
         jobs::targets::{Name, Targets},
         values::names::{Target, is_configuration},
     },
+    context::remembered_owner,
     failure::Failure,
     input::{compose_file, configuration},
     jobfile,
@@ -132,7 +133,8 @@ pub(super) async fn read_files(names: &[Name], session: &Session) -> Result<File
         }
     }
     if !compose_files.is_empty() {
-        found.stack = Some(JobName { owner: None, name: compose_file::stack_name(&compose_files)? });
+        found.stack =
+            Some(JobName { owner: remembered_owner(), name: compose_file::stack_name(&compose_files)? });
     }
     Ok(found)
 }

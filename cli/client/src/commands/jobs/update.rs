@@ -8,16 +8,26 @@ use api::{
 };
 use ledger::UpdateVerb;
 use model::job::document::hide_env;
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub(crate) use super::change::rollback;
 use super::{
     run::default_file::default_files,
     set,
+    stack::{self, Prepared},
     targets::{Resolved, resolve},
 };
 use crate::{
-    args::jobs::update::Diff, document, failure::Failure, input::configuration, output, session::Session,
+    args::jobs::{stack::ComposeOptions, update::Diff},
+    context::remembered_owner,
+    document,
+    failure::Failure,
+    input::{
+        compose_file::{self, Request, stored::OnChanges},
+        configuration,
+    },
+    output,
+    session::Session,
 };
 
 pub(crate) async fn diff(args: Diff, session: &Session) -> Result<(), Failure> {
@@ -36,8 +46,23 @@ pub(crate) async fn diff(args: Diff, session: &Session) -> Result<(), Failure> {
         resolved.narrow("is active", |item| !item.has_ended())?;
         return set::preview(&resolved, &args.set, session).await;
     }
-    let jobs = configuration::read(&files, &args.allow_read, &args.set, session).await?;
-    let response = changes(&jobs, args.owner, session).await?;
+    let mut owner = args.owner;
+    let Prepared { jobs, patch, .. } = if compose_file::is_compose(&files)? {
+        owner = owner.or_else(remembered_owner);
+        let options = &ComposeOptions::default();
+        let request = Request {
+            files: &files,
+            options,
+            owner: owner.as_ref(),
+            sets: &args.set,
+            on_changes: OnChanges::Ask,
+        };
+        stack::preview(&request, session).await?
+    } else {
+        let jobs = configuration::read(&files, &args.allow_read, &args.set, session).await?;
+        Prepared { jobs, ..Prepared::default() }
+    };
+    let response = with_patch(changes(&jobs, owner, session).await?, patch);
     if targets.is_empty() {
         return session.out.print(&response, output::diff);
     }
@@ -49,6 +74,14 @@ pub(crate) async fn diff(args: Diff, session: &Session) -> Result<(), Failure> {
         return Err(Failure::Arguments(format!("{} does not describe {targets}", files.join(", "))));
     }
     session.out.print(&json!(diff), output::diff)
+}
+
+/// Adds the changes of a stack's source to the cell's preview of their effect.
+pub(super) fn with_patch(mut diff: Value, patch: Vec<String>) -> Value {
+    if let Some(fields) = diff.as_object_mut().filter(|_| !patch.is_empty()) {
+        fields.insert("source".into(), patch.into());
+    }
+    diff
 }
 
 /// Prints how the current version of each job differs from the version before it.
@@ -72,7 +105,7 @@ pub(crate) async fn changes(
     jobs: &[configuration::Described],
     owner: Option<String>,
     session: &Session,
-) -> Result<serde_json::Value, Failure> {
+) -> Result<Value, Failure> {
     let documents = jobs.iter().map(|job| job.file.document.clone().into()).collect();
     let builds = jobs.iter().filter(|job| job.has_build).map(|job| job.file.job.task.image.clone()).collect();
     session.ask(calls::DiffJobs { documents, owner, keep_images: false, builds }).await

@@ -18,7 +18,8 @@ use crate::output::{
 
 pub(crate) fn diff(diff: &Diff) -> String {
     let notes = diff.notes.iter().map(|note| paragraph(&format!("note: {}", printable(note))));
-    diff.jobs.iter().map(job_diff).chain(notes).collect()
+    let source = diff.source.iter().map(|line| format!("{}\n", printable(line)));
+    source.chain(diff.jobs.iter().map(job_diff)).chain(notes).collect()
 }
 
 fn job_diff(job: &JobDiff) -> String {

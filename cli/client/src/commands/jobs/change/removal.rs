@@ -55,15 +55,25 @@ pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
     // Removing a schedule removes its runs, so runs that were named too must go first.
     resolved.items.sort_by_key(|item| base_name(&item.target.job.name) == item.target.job.name);
     let mut outcomes = Outcomes::new(&resolved, session);
+    let mut keeps_volumes = false;
     for target in resolved.targets() {
         let response = session.ask(calls::DeleteJob { job: target.job.clone() }).await;
         outcomes.add(target, response.map_err(|why| with_force_hint(why, target)), |done: &Changed| {
+            keeps_volumes |= done.keeps_volumes && !args.data.volumes;
             format!("{target} is removed{}", if args.data.volumes { "" } else { about_volumes(done) })
         })?;
     }
     if outcomes.all_accepted() {
         for removed in volumes.carry_out(session).await? {
             say!("{}", volumes_removed(&removed).trim_end());
+        }
+    }
+    for stack in resolved.stacks.iter().filter(|_| keeps_volumes) {
+        let call = calls::ListVariables { stack: stack.clone(), release: None, show_env: false };
+        if session.try_read(call).await.is_some_and(|variables| !variables.items.is_empty()) {
+            say!(
+                "the variables of {stack} stay until its volumes are deleted, because the data may need them"
+            );
         }
     }
     let has_waited = resolved.items.iter().all(|item| is_stopped_first(item, &args));

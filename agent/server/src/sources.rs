@@ -1,0 +1,237 @@
+//! The Compose files and variables of stacks, and the releases that the cell makes from them. Events and the audit log never
+//! contain a variable's value.
+
+mod history;
+mod release;
+pub(crate) mod seal;
+
+use agent_images::Images;
+use agent_member::secrets;
+use api::{
+    Secret, calls,
+    documents::{
+        change::SubmittedAll,
+        sources::{ListedVariable, StackSource, StackVariable, StackVariables, VariableOrigin, Variables},
+    },
+};
+use jobtext::source::Recorded;
+use ledger::{
+    Ledger,
+    stacks::{Source, Stack, StackKey, variables_secret},
+};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::Principal,
+};
+use tokio::sync::Mutex;
+
+use self::history::History;
+use crate::request::{
+    change::{self, ChangeHandler},
+    connection::{Decided, Out, Stopped},
+    context::Context,
+    encoded::Encoded,
+    read::{Query, ReadHandler},
+};
+
+/// Serializes the changes that only store variables. Unlike a release, they have no compare-and-set.
+static STORING: Mutex<()> = Mutex::const_new(());
+
+/// Checks that a principal may change a stack, which is also the condition for reading its source and its variables.
+fn check_access(ledger: &Ledger, principal: &Principal, stack: &StackKey) -> Result<(), Refusal> {
+    if !ledger.acts_for(principal, &stack.owner) {
+        let who = principal.name();
+        let hint = format!("an admin can grant it: covey user grant {who} jobs:{}", stack.owner);
+        return Err(Refusal::denied(format!("`{who}` may not change the jobs of `{}`", stack.owner), &hint));
+    }
+    match ledger.stack_limit(principal) {
+        Some(limit) if limit != stack.name => {
+            Err(ledger.outside_limit(principal, format!("the stack {stack}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Like [`check_access`], for a change. The cell must also record releases.
+fn check_change(cx: &Context<'_>, stack: &StackKey) -> Result<(), Refusal> {
+    let ledger = cx.ledger();
+    check_access(&ledger, &cx.stamp.principal, stack)?;
+    if ledger.has_releases() {
+        return Ok(());
+    }
+    let message = "the cell records no releases and variables until its upgrade is finished";
+    Err(Refusal::new(ErrorCode::Unsupported, message, Some("an admin can run `covey cell upgrade --finish`")))
+}
+
+fn decode(source: &Source) -> Result<Recorded, Refusal> {
+    // The parser's message could quote the source.
+    serde_json::from_str(&source.json).map_err(|_| {
+        Refusal::invalid("the stored source cannot be read").with_hint("`covey up` stores it again")
+    })
+}
+
+fn number_of_latest(stack: &Stack) -> u64 {
+    stack.latest().map_or(0, |latest| latest.number)
+}
+
+impl ReadHandler for calls::ShowSource {
+    type State = ();
+
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let key = cx.key(&self.stack);
+        let principal = cx.stamp.principal.clone();
+        Query::from_ledger(move |seen, _| {
+            let ledger = &seen.ledger;
+            check_access(ledger, &principal, &key)?;
+            let stack = ledger.stacks.get(&key).cloned().unwrap_or_default();
+            let current = stack.current();
+            // `covey up` must be able to replace a source that cannot be read.
+            let recorded = current.and_then(|release| decode(stack.source(release)?).ok());
+            Ok(StackSource {
+                read: number_of_latest(&stack),
+                files: recorded.unwrap_or_default().source_files(),
+                edits: current.map(|release| release.edits.clone()).unwrap_or_default(),
+                user: principal.name().to_owned(),
+                other_owners: other_owners(ledger, &principal, &key),
+                has_releases: ledger.has_releases(),
+            })
+        })
+    }
+}
+
+/// Returns the owners whose stack the principal may have meant, if `key` itself has no jobs.
+fn other_owners(ledger: &Ledger, principal: &Principal, key: &StackKey) -> Vec<String> {
+    if ledger.members(key).next().is_some() {
+        return Vec::new();
+    }
+    let namesakes =
+        ledger.jobs.iter().filter(|(_, record)| record.released_with() == Some(key.name.as_str()));
+    let mut owners: Vec<String> = namesakes.map(|(job, _)| job.owner.clone()).collect();
+    owners.dedup();
+    owners.retain(|owner| ledger.may_change(principal, owner));
+    owners
+}
+
+impl ReadHandler for calls::ListVariables {
+    type State = ();
+
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let key = cx.key(&self.stack);
+        let principal = cx.stamp.principal.clone();
+        let identity = cx.identity.clone();
+        let query = Query::from_ledger(move |seen, _| {
+            check_access(&seen.ledger, &principal, &key)?;
+            let history = History::open(&identity, &seen.ledger, &key)?;
+            let stack = seen.ledger.stacks.get(&key).cloned().unwrap_or_default();
+            let release = match self.release {
+                Some(number) => Some(stack.release(number).ok_or_else(|| release::unknown(&key, number))?),
+                None => stack.current(),
+            };
+            let set = history.set_of(release);
+            let listed = |(name, StackVariable { value, origin, by }): (String, StackVariable)| {
+                ListedVariable { name, value: self.show_env.then_some(value), origin, by }
+            };
+            let items = history.in_effect(set).into_iter().map(listed).collect();
+            Ok(StackVariables { items, replaced: history.replaced_in(set) })
+        });
+        // This also gives the placer more time before other nodes respond, which may lack the key.
+        query.in_own_thread()
+    }
+}
+
+impl ChangeHandler for calls::ChangeStack {
+    type State = Images;
+
+    /// Only stores the variables. A release reaches the placer as a `RunAll`.
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let key = cx.key(&self.stack);
+        check_change(cx, &key)?;
+        let _storing = STORING.lock().await;
+        let ledger = cx.ledger();
+        let mut history = History::open(cx.identity, &ledger, &key)?;
+        let current = ledger.stacks.get(&key).and_then(|stack| stack.current());
+        let variables = changed_variables(self, history.in_effect(history.set_of(current)), cx)?;
+        history.replace(self.set.keys().chain(&self.remove), &variables);
+        let command =
+            secrets::change(cx.cell, cx.identity, variables_secret(&key), &history.encode()?, true)?;
+        cx.propose(command).await?;
+        let why =
+            if current.is_some_and(|it| it.source.is_some()) { "is stopped" } else { "has no source yet" };
+        let note = format!("{key} {why}, so the change is only stored; the next `covey up` applies it");
+        Ok(SubmittedAll { notes: vec![note], ..SubmittedAll::default() })
+    }
+
+    async fn receive(
+        self,
+        cx: Context<'_>,
+        images: &Images,
+        _: &mut Out,
+    ) -> Result<Encoded<Self::Response>, Stopped> {
+        let key = cx.key(&self.stack);
+        cx.cell.catch_up().await;
+        check_change(&cx, &key)?;
+        if release::is_possible(&cx.ledger(), &key) {
+            return Ok(Box::pin(release::change(cx, images, key, self)).await?);
+        }
+        if !self.files.is_empty() {
+            let message = format!("{key} has no source, or is stopped");
+            return Err(Refusal::conflict(message, "deploy it with `covey up`").into());
+        }
+        Ok(change::submit(cx, self).await?)
+    }
+}
+
+/// Applies the call's `set` and `remove` to the variables.
+fn changed_variables(
+    call: &calls::ChangeStack,
+    mut variables: Variables,
+    cx: &Context<'_>,
+) -> Result<Variables, Refusal> {
+    for name in &call.remove {
+        match variables.remove(name).map(|removed| removed.origin) {
+            None => {
+                let message = format!("{} has no variable {name}", call.stack);
+                return Err(Refusal::not_found(message, "`covey env ls` lists them"));
+            }
+            Some(VariableOrigin::EnvFileLine) => {
+                let hint = "delete the line there, and run `covey up`";
+                return Err(Refusal::conflict(format!("{name} is a line of an `env_file`"), hint));
+            }
+            Some(_) => {}
+        }
+    }
+    for (name, Secret(value)) in &call.set {
+        let is_valid =
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+        if !is_valid || ["PWD", "COMPOSE_PROJECT_NAME"].contains(&name.as_str()) {
+            let hint = "use letters, digits and _ . -; PWD and COMPOSE_PROJECT_NAME cannot be set";
+            return Err(Refusal::invalid("the name of a variable is not valid").with_hint(hint));
+        }
+        let by = Some(cx.stamp.principal.name().to_owned());
+        variables.insert(
+            name.clone(),
+            StackVariable { by, ..StackVariable::new(value.clone(), VariableOrigin::Set) },
+        );
+    }
+    Ok(variables)
+}
+
+impl ChangeHandler for calls::RollBackStack {
+    type State = Images;
+
+    async fn decide(&self, _: &Context<'_>) -> Decided<Self::Response> {
+        Err(Refusal::invalid("a rollback must reach the placer as a submission of jobs").into())
+    }
+
+    async fn receive(
+        self,
+        cx: Context<'_>,
+        images: &Images,
+        _: &mut Out,
+    ) -> Result<Encoded<Self::Response>, Stopped> {
+        let key = cx.key(&self.stack);
+        cx.cell.catch_up().await;
+        check_change(&cx, &key)?;
+        Ok(Box::pin(release::roll_back(cx, images, key, self.release)).await?)
+    }
+}

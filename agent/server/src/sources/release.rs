@@ -1,0 +1,413 @@
+//! Makes a release from what the cell has stored. The node that receives the call prepares the jobs as a client would, and
+//! submits them to the placer.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use agent_images::Images;
+use api::{
+    JobDocument, JobName, ReadVersion, Secret,
+    calls::{self, ReleaseInputs, RunJob},
+    documents::{
+        change::SubmittedAll,
+        sources::{StackVariables, Variables},
+    },
+};
+use compose::{Facts, ImageFacts, OtherJob};
+use jobtext::{
+    changes::{describe_edit, keep_edits},
+    source::{NEEDS_CLIENT_HINT, Recorded},
+    stack::held_volumes,
+};
+use ledger::{
+    JobRecord, Ledger, Role,
+    stacks::{Release, ReleaseKind, ReleaseState, Source, Stack, StackKey},
+};
+use model::{error::Refusal, ids::JobKey, image::Pinned};
+use serde_json::Value;
+
+use super::{changed_variables, decode, number_of_latest};
+use crate::{
+    jobs::submit::NewJobs,
+    request::{change, context::Context, encoded::Encoded, gather},
+    storage::images::store,
+};
+
+/// Whether a stack has a source and is not stopped.
+pub(super) fn is_possible(ledger: &Ledger, key: &StackKey) -> bool {
+    let has_source =
+        ledger.stacks.get(key).and_then(|stack| stack.current()).is_some_and(|it| it.source.is_some());
+    let is_stopped = ledger.members(key).any(|(_, record)| is_left_stopped(record))
+        && ledger.members(key).all(|(_, record)| record.is_ended());
+    has_source && !is_stopped
+}
+
+/// Whether a user has stopped a service. Only `covey up` and `covey start` start it again.
+fn is_left_stopped(record: &JobRecord) -> bool {
+    record.stopped && !record.pruned && !record.runs_once()
+}
+
+pub(super) fn unknown(key: &StackKey, number: u64) -> Refusal {
+    let hint = format!("`covey stack history {key}` lists the releases");
+    Refusal::not_found(format!("{key} has no release {number}"), &hint)
+}
+
+fn needs_client(message: String) -> Refusal {
+    Refusal::invalid(message).with_hint(NEEDS_CLIENT_HINT)
+}
+
+/// Releases the stack's source with other variables or texts.
+pub(super) async fn change(
+    cx: Context<'_>,
+    images: &Images,
+    key: StackKey,
+    call: calls::ChangeStack,
+) -> Result<Encoded<SubmittedAll>, Refusal> {
+    let mut draft = Draft::new(cx, images, key, |stack| stack.current())?;
+    let old_variables = draft.read_variables().await?.into_values();
+    draft.inputs.variables = changed_variables(&call, old_variables.clone(), &draft.cx)?;
+    draft.inputs.replaced_variables = call.set.keys().chain(&call.remove).cloned().collect();
+    draft.inputs.read = call.read.or(draft.inputs.read);
+    draft.inputs.message = call.message;
+    draft.inputs.kind = ReleaseKind::Variables;
+
+    let old_source = draft.recorded()?;
+    let mut source = old_source.clone();
+    for (path, text) in call.files {
+        let missing = || needs_client(format!("the source of {} has no file {path}", draft.key));
+        *source.files.get_mut(&path).ok_or_else(missing)? = text;
+    }
+    if source != old_source {
+        source.check_size()?;
+        let json = serde_json::to_string(&source).map_err(Refusal::failed)?.into();
+        draft.inputs.source = draft.inputs.source.take().map(|old| Source { json, ..old });
+        draft.inputs.kind = ReleaseKind::Deploy;
+        draft.inputs.commit = None;
+    }
+
+    let facts = draft.volume_facts().await?;
+    // If the old inputs are not valid, every build and secret counts as changed.
+    let old = convert(&old_source, &old_variables, &facts).await.unwrap_or_default();
+    let new = draft.convert(&source, facts).await?;
+    let is_built =
+        |job: &compose::Job| old.jobs.iter().any(|it| it.image == job.image && it.build == job.build);
+    if let Some(job) = new.jobs.iter().find(|job| job.build.is_some() && !is_built(job)) {
+        return Err(needs_client(format!("the image of {} would have to be built again", job.name)));
+    }
+    // An unchanged secret is left alone, because `covey secret set` may have replaced its value.
+    for (name, value) in new.secrets.iter().filter(|(name, value)| old.secrets.get(*name) != Some(*value)) {
+        draft.inputs.secrets.insert(name.clone(), Secret::encode(value));
+    }
+    let is_unused =
+        |name: &&String| !new.variables.contains_key(*name) && !new.file_variables.contains_key(*name);
+    for name in call.set.keys().filter(is_unused) {
+        draft.notes.push(format!("{name} is stored, but the Compose files do not use it"));
+    }
+    let documents = draft.complete(new).await?;
+    draft.submit(documents).await
+}
+
+/// Returns the stack to the release with this number, or else to the last one that worked before the current one.
+pub(super) async fn roll_back(
+    cx: Context<'_>,
+    images: &Images,
+    key: StackKey,
+    number: Option<u64>,
+) -> Result<Encoded<SubmittedAll>, Refusal> {
+    if let Some(number) = number {
+        cx.ledger()
+            .stacks
+            .get(&key)
+            .and_then(|stack| stack.release(number))
+            .ok_or_else(|| unknown(&key, number))?;
+    }
+    let mut draft = Draft::new(cx, images, key, |stack| match (number, stack.latest()?.state) {
+        (Some(number), _) => stack.release(number),
+        (None, ReleaseState::Running | ReleaseState::Failed) => stack.last_done(),
+        (None, _) => stack.previous(),
+    })?;
+    draft.inputs.kind = ReleaseKind::Rollback { to: draft.base.number };
+    draft.spare_steps();
+    if number.is_none() {
+        draft.spare_data();
+    }
+
+    let variables = draft.read_variables().await?;
+    let replaced = variables.replaced.join(", ");
+    draft.inputs.variables = variables.into_values();
+    let documents = if replaced.is_empty() || draft.inputs.source.is_none() {
+        let definitions = draft.base.jobs.keys().filter_map(|name| draft.stack.definition(&draft.base, name));
+        definitions.map(|definition| JobDocument::from(definition.document.value())).collect()
+    } else {
+        draft.notes.push(format!("no rollback undoes `covey env`, so these stay as they are: {replaced}"));
+        let facts = draft.volume_facts().await?;
+        let source = draft.recorded()?;
+        let converted = draft.convert(&source, facts).await?;
+        draft.complete(converted).await?
+    };
+    for (job, _) in draft.ledger.members(&draft.key) {
+        let is_wanted = draft.base.jobs.contains_key(&job.name)
+            || documents.iter().any(|document| document.json()["name"] == job.name.as_str());
+        if !is_wanted && !draft.spared.contains(&job.name) {
+            draft
+                .notes
+                .push(format!("{} is stopped, because that release lacks it; volumes are kept", job.name));
+            draft.inputs.replaced.insert(job.name.clone());
+        }
+    }
+    draft.submit(documents).await
+}
+
+async fn convert(source: &Recorded, variables: &Variables, facts: &Facts) -> Result<compose::Stack, Refusal> {
+    let source = source.clone();
+    let variables = variables.clone();
+    let facts = facts.clone();
+    web::parse_in_thread(move || source.convert(&variables, &facts)).await?
+}
+
+/// A release that is being prepared.
+struct Draft<'a> {
+    cx: Context<'a>,
+    images: &'a Images,
+    ledger: Arc<Ledger>,
+    key: StackKey,
+    stack: Arc<Stack>,
+    /// The release from which the new one is made.
+    base: Release,
+    inputs: ReleaseInputs,
+    /// The digests of the base's images, and of the other images that were resolved so far.
+    digests: BTreeMap<String, String>,
+    /// The jobs that stay as they are.
+    spared: BTreeSet<String>,
+    notes: Vec<String>,
+}
+
+impl<'a> Draft<'a> {
+    fn new(
+        cx: Context<'a>,
+        images: &'a Images,
+        key: StackKey,
+        choose_base: impl FnOnce(&Stack) -> Option<&Release>,
+    ) -> Result<Self, Refusal> {
+        let ledger = cx.ledger();
+        let stack = ledger.stacks.get(&key).cloned().unwrap_or_default();
+        let Some(base) = choose_base(&stack).cloned() else {
+            let hint = format!("`covey stack history {key}` lists the releases");
+            return Err(Refusal::conflict(format!("{key} has no earlier release that was done"), &hint));
+        };
+        let inputs = ReleaseInputs {
+            stack: key.name.clone(),
+            read: Some(number_of_latest(&stack)),
+            commit: base.commit.clone(),
+            source: stack.source(&base).cloned(),
+            edits: base.edits.clone(),
+            images_of: Some(base.number),
+            ..ReleaseInputs::default()
+        };
+        let definitions = base.jobs.keys().filter_map(|name| stack.definition(&base, name));
+        let digests = definitions.flat_map(|definition| definition.images.clone()).collect();
+        Ok(Draft {
+            cx,
+            images,
+            ledger,
+            key,
+            stack,
+            base,
+            inputs,
+            digests,
+            spared: BTreeSet::new(),
+            notes: Vec::new(),
+        })
+    }
+
+    /// Leaves the steps out of a rollback, and names those that have changed since the base.
+    fn spare_steps(&mut self) {
+        for (job, record) in self.ledger.jobs_of(&self.key.owner) {
+            if !record.runs_once() || record.stored().stack() != Some(self.key.name.as_str()) {
+                continue;
+            }
+            self.spared.insert(job.name.clone());
+            let latest = self.stack.latest().and_then(|latest| latest.jobs.get(&job.name));
+            let earlier = self.base.jobs.get(&job.name).map(|it| &it.definition);
+            if latest.is_some_and(|latest| Some(&latest.definition) != earlier) {
+                self.notes.push(format!("the step {} is neither undone nor repeated", job.name));
+            }
+        }
+    }
+
+    /// Leaves out the services whose new image may have converted their data (PROTOCOL no-downgrade).
+    fn spare_data(&mut self) {
+        for (name, released) in &self.base.jobs {
+            let Some(old) = self.stack.definition(&self.base, name) else { continue };
+            let job = self.key.sibling(name);
+            if self.ledger.version_to_keep(&job, released.version, &old.document, &old.images).is_some() {
+                self.spared.insert(name.clone());
+                self.notes.push(format!(
+                    "{name} stays on its new image, which may have converted its data; `covey rollback {} {}` goes back anyway",
+                    self.key, self.base.number
+                ));
+            }
+        }
+    }
+
+    /// Asks the placer for the base's variables, because this node may not have the key.
+    async fn read_variables(&self) -> Result<StackVariables, Refusal> {
+        let call = calls::ListVariables {
+            stack: full_name(&self.key),
+            release: Some(self.base.number),
+            show_env: true,
+        };
+        gather::read(&self.cx, call).await?.decode()
+    }
+
+    fn recorded(&self) -> Result<Recorded, Refusal> {
+        let recorded = self.inputs.source.as_ref().map(decode).transpose()?;
+        recorded.filter(|recorded| !recorded.needs_client).ok_or_else(|| {
+            let why = "they depend on the folder in which `covey up` ran, or are too large with their mounts";
+            needs_client(format!("the cell cannot convert the Compose files of {}: {why}", self.key))
+        })
+    }
+
+    async fn volume_facts(&self) -> Result<Facts, Refusal> {
+        let volumes = gather::read(&self.cx, calls::ListVolumes {}).await?.decode()?.items;
+        Ok(Facts { volumes: held_volumes(volumes, &self.key.owner), ..Facts::default() })
+    }
+
+    /// Converts the source twice: first to learn which images it needs, and then with what those images declare.
+    async fn convert(&mut self, source: &Recorded, mut facts: Facts) -> Result<compose::Stack, Refusal> {
+        let outline = convert(source, &self.inputs.variables, &facts).await?;
+        for job in &outline.jobs {
+            if job.image.starts_with("file://") {
+                continue;
+            }
+            if job.build.is_some() && !self.digests.contains_key(&job.image) {
+                return Err(needs_client(format!("the image of {} would have to be built again", job.name)));
+            }
+            let digest = self.pin(&job.image).await?;
+            let image = store::config(&self.cx, self.images, &job.image, Pinned(&digest)).await?;
+            let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
+            let declared =
+                ImageFacts { ports: ports.collect(), volumes: image.volumes.iter().cloned().collect() };
+            facts.images.insert(job.image.clone(), declared);
+        }
+        if outline.has_node_paths() {
+            facts.other_jobs = self.jobs_of_other_stacks().await?;
+        }
+        let stack = convert(source, &self.inputs.variables, &facts).await?;
+        for old in &stack.predecessors {
+            if old.has_only_paths
+                || self.ledger.jobs.get(&self.key.sibling(&old.job)).is_some_and(|it| !it.is_ended())
+            {
+                let message = format!("{} has the data that {} would take over", old.job, old.successor);
+                return Err(Refusal::conflict(message, "deploy the files with `covey up --prune`"));
+            }
+        }
+        Ok(stack)
+    }
+
+    async fn jobs_of_other_stacks(&self) -> Result<Vec<OtherJob>, Refusal> {
+        let is_other = |(job, record): (&JobKey, &Arc<JobRecord>)| {
+            let stack =
+                record.released_with().filter(|stack| *stack != self.key.name && !record.is_ended())?;
+            Some((full_name(job), stack.to_owned()))
+        };
+        let names: Vec<(JobName, String)> =
+            self.ledger.jobs_of(&self.key.owner).filter_map(is_other).collect();
+        let mut others = Vec::new();
+        for (job, stack) in names {
+            let name = job.name.clone();
+            let details = gather::read(&self.cx, calls::ShowJob { job }).await?.decode()?;
+            let node = details.tasks.into_iter().find_map(|task| task.node);
+            others.push(OtherJob { name, stack, document: details.document, node });
+        }
+        Ok(others)
+    }
+
+    /// Returns the digest of an image. A name that the base does not have is resolved with the caller's rights.
+    async fn pin(&mut self, name: &str) -> Result<String, Refusal> {
+        if let Some(digest) = self.digests.get(name) {
+            return Ok(digest.clone());
+        }
+        if name.starts_with("file://") {
+            return Err(needs_client(format!("the image {name} would have to be made from a file")));
+        }
+        if self.ledger.role(&self.cx.stamp.principal) != Some(Role::Admin) {
+            self.images.check_registry(name, false).await?;
+        }
+        let resolved = store::resolve(&self.cx, self.images, name).await;
+        let digest =
+            resolved.map_err(|why| Refusal { message: format!("image `{name}`: {}", why.message), ..why })?;
+        self.digests.insert(name.to_owned(), digest.clone());
+        Ok(digest)
+    }
+
+    /// Returns the documents of converted jobs, with the stack's edits and with what their images declare.
+    async fn complete(&mut self, stack: compose::Stack) -> Result<Vec<JobDocument>, Refusal> {
+        let mut values: Vec<Value> = stack.jobs.into_iter().map(|job| job.document).collect();
+        self.inputs.edits = keep_edits(&self.inputs.edits, &mut values, true);
+        self.notes.extend(self.inputs.edits.iter().map(|edit| format!("keeping {}", describe_edit(edit))));
+        let mut documents: Vec<JobDocument> = values.into_iter().map(JobDocument::from).collect();
+        let mut names = BTreeSet::new();
+        for document in &documents {
+            names.extend(document.job()?.images().into_iter().map(str::to_owned));
+        }
+        for name in &names {
+            self.pin(name).await?;
+        }
+        self.cx.forwarded.images = Some(self.digests.clone());
+        let jobs = NewJobs {
+            documents: documents.iter_mut().collect(),
+            owner: Some(&self.key.owner),
+            keep_images: true,
+        };
+        let notes = jobs.prepare(&mut self.cx, self.images).await?;
+        self.notes.extend(notes);
+        Ok(documents)
+    }
+
+    async fn submit(self, documents: Vec<JobDocument>) -> Result<Encoded<SubmittedAll>, Refusal> {
+        let Draft { mut cx, ledger, key, inputs, digests, spared, mut notes, .. } = self;
+        let stack_origin = ledger.members(&key).find_map(|(_, record)| record.origin().cloned());
+        let mut jobs = Vec::new();
+        for document in documents {
+            let name = document.job()?.name.clone();
+            let record = ledger.jobs.get(&key.sibling(&name));
+            if record.is_some_and(|record| record.stored().stack() != Some(key.name.as_str())) {
+                let message = format!("the job {name} exists, and does not belong to {key}");
+                return Err(Refusal::conflict(message, "rename the service, or remove that job"));
+            }
+            if record.is_some_and(|record| is_left_stopped(record)) {
+                notes.push(format!("{name} is stopped, and does not change until the next `covey up`"));
+            } else if !spared.contains(&name) {
+                let active = record.filter(|record| !record.stopped);
+                let read =
+                    active.map(|it| ReadVersion { uid: it.uid, version: it.version, revision: it.revision });
+                let origin = record.map_or_else(|| stack_origin.clone(), |record| record.origin().cloned());
+                jobs.push(RunJob { document, read, origin });
+            }
+        }
+        if jobs.is_empty() {
+            return Err(Refusal::conflict(format!("no job of {key} can change"), &notes.join("; ")));
+        }
+        cx.forwarded.images = Some(digests);
+        let call = calls::RunAll {
+            jobs,
+            keep_images: false,
+            keep_origin: false,
+            owner: Some(key.owner),
+            again: true,
+            force: false,
+            rerun: false,
+            release: Some(Box::new(inputs)),
+        };
+        let response = change::submit(cx, call).await?;
+        // The jobs that were left out are not dropped from the files.
+        response.map(|done| SubmittedAll { notes: [notes, done.notes].concat(), dropped: Vec::new(), ..done })
+    }
+}
+
+fn full_name(key: &JobKey) -> JobName {
+    JobName { owner: Some(key.owner.clone()), name: key.name.clone() }
+}

@@ -1,0 +1,323 @@
+//! Converts Compose files with the variables that the cell has stored, and keeps `covey up` from undoing changes that its
+//! user has not seen (PROTOCOL seen-changes).
+
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    env,
+    io::{IsTerminal as _, Write as _, stderr, stdin},
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use api::{
+    JobName,
+    calls::{self, ReleaseInputs},
+    documents::sources::{StackSource, StackVariable, VariableOrigin, Variables},
+};
+use compose::{Facts, Input, Stack, clean_path};
+use jobtext::{
+    changes::{EditFate, contested_variables, describe_edit, fate_of, keep_authors, keep_edits},
+    source::{Recorded, file_key, interpolated, values_from},
+};
+use ledger::stacks::{Edit, Source};
+use model::error::ErrorCode;
+use serde_json::{Value, json};
+
+use super::{
+    Purpose, Request,
+    disk::RealDisk,
+    failure, image_names,
+    record::{Folders, Recorder, Recording},
+};
+use crate::{
+    failure::Failure,
+    jobfile::{self, JobFile},
+    output::{self, current_user, printable},
+    session::Session,
+};
+
+/// These describe the client's machine, not the stack. A colleague's values must not change the jobs.
+const MACHINE_VARIABLES: [&str; 9] =
+    ["HOME", "USER", "LOGNAME", "UID", "GID", "HOSTNAME", "PATH", "SHELL", "TMPDIR"];
+/// The limit on the mounted files in a source. The jobs contain them too, and both must fit into one request.
+const MAX_MOUNT_BYTES: usize = 512 << 10;
+
+/// What to do with the changes that were made outside of the user's files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnChanges {
+    Ask,
+    Overwrite,
+    Keep,
+}
+
+/// Converts the same files several times, as more becomes known.
+pub(super) struct Converter<'a> {
+    input: Input,
+    disk: &'a RealDisk,
+    folders: Folders,
+    source: StackSource,
+    /// The variables as the cell has them.
+    stored: Variables,
+    /// The stored variables that the user has not chosen to overwrite.
+    usable: Variables,
+    /// The stored variables and files that the user has chosen over their own.
+    kept: BTreeSet<String>,
+    keeps_edits: bool,
+}
+
+/// The result of one conversion.
+pub(super) struct Conversion {
+    pub(super) stack: Stack,
+    source: Recorded,
+    /// The values that the conversion has used.
+    variables: Variables,
+}
+
+/// The jobs to submit, and what belongs to them.
+pub(super) struct Finished {
+    pub(super) files: Vec<JobFile>,
+    /// `None` if the cell records no releases.
+    pub(super) release: Option<ReleaseInputs>,
+    /// The changes of the Compose files and the variables, as the lines of a patch.
+    pub(super) patch: Vec<String>,
+}
+
+/// Fails if the user has named no owner and has no such stack, but may change another owner's stack of that name.
+pub(crate) fn check_owner(stack: &JobName, source: &StackSource) -> Result<(), Failure> {
+    let Some(other) = source.other_owners.first().filter(|_| stack.owner.is_none()) else { return Ok(()) };
+    let message = format!("you have no stack {stack}, but {} has one", source.other_owners.join(", "));
+    let hint = format!(
+        "add `--owner {other}` to change that stack, or `--owner {}` for one of your own",
+        current_user()
+    );
+    Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)))
+}
+
+async fn read_stored(stack: &JobName, session: &Session) -> Result<(StackSource, Variables), Failure> {
+    let source = session.read(calls::ShowSource { stack: stack.clone() }).await?;
+    let call = calls::ListVariables { stack: stack.clone(), release: None, show_env: true };
+    Ok((source, session.read(call).await?.into_values()))
+}
+
+impl<'a> Converter<'a> {
+    /// Asks the cell what it has stored for the stack.
+    pub(super) async fn new(
+        mut input: Input,
+        disk: &'a RealDisk,
+        owner: Option<&String>,
+        purpose: Purpose,
+        session: &Session,
+    ) -> Result<Self, Failure> {
+        let stack =
+            JobName { owner: owner.cloned(), name: compose::stack_name(&input, disk).map_err(failure)? };
+        let (source, stored) = match read_stored(&stack, session).await {
+            Ok(found) => found,
+            // covey 2.0.0 does not know these calls.
+            Err(Failure::Refused(why)) if why.code == ErrorCode::Invalid => Default::default(),
+            Err(why) if purpose == Purpose::Run => return Err(why),
+            Err(Failure::Refused(why)) => {
+                say!("note: the stack's stored variables are not used: {}", printable(&why.message));
+                Default::default()
+            }
+            // The caller reports that the cell cannot be reached.
+            Err(_) => Default::default(),
+        };
+        match check_owner(&stack, &source) {
+            Err(why) if purpose == Purpose::Run => return Err(why),
+            Err(why) if purpose == Purpose::Show => {
+                say!("note: {}; see --owner", printable(&why.to_string()))
+            }
+            _ => {}
+        }
+        input.stored = interpolated(&stored);
+        input.variables.retain(|name, _| {
+            !(MACHINE_VARIABLES.contains(&name.as_str()) && input.stored.contains_key(name))
+        });
+        let working = env::current_dir().map_err(Failure::system("find the current directory"))?;
+        let folder = input.files.first().and_then(|first| first.parent()).unwrap_or(Path::new(""));
+        let folders = Folders { main: clean_path(&working.join(folder)), working };
+        let usable = stored.clone();
+        Ok(Converter {
+            input,
+            disk,
+            folders,
+            source,
+            stored,
+            usable,
+            kept: BTreeSet::new(),
+            keeps_edits: false,
+        })
+    }
+
+    pub(super) fn convert(&self, facts: &Facts) -> Result<Conversion, Failure> {
+        let recorder = Recorder {
+            disk: self.disk,
+            folders: &self.folders,
+            stored: &self.usable,
+            kept: &self.kept,
+            recording: RefCell::default(),
+        };
+        let stack = compose::convert(&self.input, &recorder, facts).map_err(failure)?;
+        let Recording { mut source, files: mut variables, from_cell } = recorder.recording.into_inner();
+        source.project.clone_from(&stack.project);
+        source.profiles.clone_from(&self.input.profiles);
+        source.named = self.input.files.iter().map(|path| self.folders.portable(path)).collect();
+
+        for (name, line) in &stack.file_variables {
+            // A stored file still has the line that `covey env set` has replaced, and that is no choice of this user.
+            let is_replaced = from_cell.contains(&file_key(&self.folders.portable(&line.file)))
+                && self.usable.get(name).is_some_and(|stored| stored.origin == VariableOrigin::Set);
+            if !is_replaced {
+                variables.insert(
+                    name.clone(),
+                    StackVariable::new(line.value.clone(), VariableOrigin::EnvFileLine),
+                );
+            }
+        }
+        for (name, value) in &stack.variables {
+            let origin = if self.input.variables.contains_key(name) {
+                VariableOrigin::Environment
+            } else if self.input.env_files.is_empty() {
+                VariableOrigin::DotEnv
+            } else {
+                VariableOrigin::EnvFileOption
+            };
+            variables.insert(name.clone(), StackVariable::new(value.clone(), origin));
+        }
+        keep_authors(&self.usable, &mut variables);
+        Ok(Conversion { stack, source, variables })
+    }
+
+    /// Finds what the first conversion would undo, and decides whether later conversions keep it.
+    pub(super) fn settle_changes(
+        &mut self,
+        draft: &Conversion,
+        request: &Request<'_>,
+        purpose: Purpose,
+    ) -> Result<(), Failure> {
+        let with_sets = |job: &compose::Job| {
+            // The job may need its image to be valid.
+            let file = jobfile::from_document(job.document.clone(), "--set", request.sets);
+            file.map_or_else(|_| job.document.clone(), |file| file.document)
+        };
+        let documents: Vec<Value> = draft.stack.jobs.iter().map(with_sets).collect();
+        let edits = self.source.edits.iter().filter(|edit| fate_of(edit, &documents) == EditFate::Contested);
+        let mut changes: Vec<String> = edits.map(describe_edit).collect();
+        let names = contested_variables(&self.stored, &draft.variables, &self.source.user);
+        for (name, old) in self.stored.iter().filter(|(name, _)| names.contains(name)) {
+            let by = old.by.as_deref().unwrap_or("covey");
+            changes.push(format!("{name}, which {by} set ({})", output::sources::origin(old.origin)));
+        }
+
+        self.keeps_edits = request.on_changes == OnChanges::Keep;
+        if !changes.is_empty() {
+            let effect = if self.keeps_edits { "keeps" } else { "undoes" };
+            say!("this deployment {effect} changes that your files and environment do not have:");
+            changes.iter().for_each(|change| say!("  {}", printable(change)));
+            if request.on_changes == OnChanges::Ask && purpose == Purpose::Run {
+                self.keeps_edits = ask_to_keep()?;
+            }
+        }
+        for name in names {
+            if self.keeps_edits {
+                self.kept.insert(name.clone());
+                self.input
+                    .variables
+                    .extend(self.input.stored.get(name).map(|value| (name.clone(), value.clone())));
+            } else {
+                self.usable.remove(name);
+            }
+        }
+        self.input.stored = interpolated(&self.usable);
+        self.input.overrides = values_from(&self.usable, &[VariableOrigin::Set]);
+        Ok(())
+    }
+
+    /// Applies `--set` and the edits that stay to the last conversion, and assembles the release.
+    pub(super) fn finish(
+        &self,
+        last: &Conversion,
+        request: &Request<'_>,
+        facts: &Facts,
+    ) -> Result<Finished, Failure> {
+        let Conversion { stack, source, variables } = last;
+        let mut variables = variables.clone();
+        let set = self.usable.iter().filter(|(_, variable)| variable.origin == VariableOrigin::Set);
+        variables.extend(set.map(|(name, variable)| (name.clone(), variable.clone())));
+
+        let mut source = source.clone();
+        if json!(source.mounts).to_string().len() > MAX_MOUNT_BYTES {
+            source.mounts.clear();
+        }
+        // The cell must never release other jobs than this machine would, such as one with another volume.
+        let documents_of =
+            |stack: &Stack| stack.jobs.iter().map(|job| job.document.clone()).collect::<Vec<_>>();
+        let repeated = source.convert(&variables, facts);
+        source.needs_client = !repeated.is_ok_and(|repeated| documents_of(&repeated) == documents_of(stack));
+
+        let mut documents = Vec::new();
+        for job in &stack.jobs {
+            let file = jobfile::from_document(job.document.clone(), "--set", request.sets)?;
+            source.overrides.extend(Edit::between(&job.name, &job.document, &file.document));
+            documents.push(file.document);
+        }
+        let edits = keep_edits(&self.source.edits, &mut documents, self.keeps_edits);
+        let files =
+            documents.into_iter().map(|document| jobfile::from_document(document, "--keep-changes", &[]));
+
+        let mut patch = Vec::new();
+        if !self.source.files.is_empty() {
+            patch = output::sources::file_changes(&self.source.files, &source.source_files());
+            patch.extend(output::sources::variable_changes(&self.stored, &variables));
+        }
+        let release = self.source.has_releases.then(|| ReleaseInputs {
+            stack: stack.name.clone(),
+            read: Some(self.source.read),
+            commit: commit_of(&self.folders.main),
+            source: Some(Source { json: json!(source).to_string().into(), builds: image_names(stack) }),
+            variables,
+            edits,
+            ..ReleaseInputs::default()
+        });
+        Ok(Finished { files: files.collect::<Result<_, _>>()?, release, patch })
+    }
+}
+
+impl Conversion {
+    /// Fails if the cell could not store the Compose files.
+    pub(super) fn check_size(&self) -> Result<(), Failure> {
+        Ok(self.source.check_size()?)
+    }
+}
+
+/// Asks the user whether to keep the changes. Fails if they choose neither to keep nor to overwrite them.
+fn ask_to_keep() -> Result<bool, Failure> {
+    if !stdin().is_terminal() {
+        let message = "the stack has changes that this would undo, and there is no terminal to ask on";
+        let hint = "add --overwrite to undo them, or --keep-changes to keep them";
+        return Err(Failure::new(ErrorCode::Conflict, message, Some(hint)));
+    }
+    let mut answer = String::new();
+    write!(stderr(), "Overwrite them, keep them, or cancel? [o/k/C] ")
+        .and_then(|()| stdin().read_line(&mut answer))
+        .map_err(Failure::system("ask what to do"))?;
+    match answer.trim().to_lowercase().as_str() {
+        "o" | "overwrite" | "y" | "yes" => Ok(false),
+        "k" | "keep" => Ok(true),
+        _ => Err(Failure::new(ErrorCode::Interrupted, "it was cancelled; nothing has changed", None)),
+    }
+}
+
+/// Returns the commit that is checked out in a folder, if that is in a Git repository.
+fn commit_of(folder: &Path) -> Option<String> {
+    let mut git = Command::new("git");
+    let output = git
+        .arg("-C")
+        .arg(folder)
+        .args(["rev-parse", "--verify", "HEAD"])
+        .stdin(Stdio::null())
+        .output()
+        .ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}

@@ -1,0 +1,106 @@
+//! What the releases of a stack are made from: `covey stack source` and `covey env`.
+
+use std::collections::BTreeMap;
+
+use ledger::stacks::Edit;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Secret;
+
+/// The source of the release that a stack is on.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct StackSource {
+    /// The number of the stack's latest release, or 0 if it has none. A change can name it in `read`.
+    pub read: u64,
+    /// The Compose files, beginning with the main one. Empty if the stack has no source.
+    pub files: Vec<SourceFile>,
+    /// How the jobs differ from what the files describe.
+    pub edits: Vec<Edit>,
+    /// The caller's name, as the cell records it with their changes.
+    pub user: String,
+    /// If the stack does not exist: the other owners who have a stack of this name that the caller may change.
+    pub other_owners: Vec<String>,
+    /// False until the cell has finished its upgrade from covey 2.0.0.
+    pub has_releases: bool,
+}
+
+/// A Compose file as it was written.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct SourceFile {
+    /// The path, relative to the folder of the main file.
+    pub path: String,
+    pub text: String,
+}
+
+/// The output of `covey env ls`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct StackVariables {
+    pub items: Vec<ListedVariable>,
+    /// The variables that `covey env` has changed since the release was made.
+    pub replaced: Vec<String>,
+}
+
+/// A variable of a stack, or one of the files that the cell keeps with the variables.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ListedVariable {
+    /// The name of the variable, or `file:PATH`.
+    pub name: String,
+    /// Null unless the values were requested.
+    pub value: Option<Secret>,
+    pub origin: VariableOrigin,
+    /// Who has set the value.
+    pub by: Option<String>,
+}
+
+/// A value, and where it came from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StackVariable {
+    pub value: Secret,
+    pub origin: VariableOrigin,
+    /// Who has set the value. The placer fills it in for a new value.
+    pub by: Option<String>,
+}
+
+/// The variables of a stack, by the names in [`ListedVariable`].
+pub type Variables = BTreeMap<String, StackVariable>;
+
+/// Where a value came from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum VariableOrigin {
+    /// The environment of `covey up`.
+    Environment,
+    /// A file that `--env-file` has named.
+    EnvFileOption,
+    /// The file `.env`.
+    DotEnv,
+    /// `covey env set`, or the page.
+    Set,
+    /// A line of an `env_file`. It is only listed, because the cell keeps the whole file too.
+    EnvFileLine,
+    /// The value is the text of an `env_file`.
+    EnvFile,
+    /// The value is the hash of a secret's file.
+    SecretFile,
+}
+
+impl StackVariable {
+    /// A value that the caller is setting.
+    pub fn new(value: String, origin: VariableOrigin) -> StackVariable {
+        StackVariable { value: Secret(value), origin, by: None }
+    }
+}
+
+impl StackVariables {
+    /// Returns the items that have their values.
+    pub fn into_values(self) -> Variables {
+        let entry = |ListedVariable { name, value, origin, by }| {
+            Some((name, StackVariable { value: value?, origin, by }))
+        };
+        self.items.into_iter().filter_map(entry).collect()
+    }
+}
