@@ -25,6 +25,7 @@ pub mod node_liveness;
 mod node_times;
 mod preview;
 mod rebalance;
+mod release_events;
 mod releases;
 pub(crate) mod resources;
 mod schedules;
@@ -66,6 +67,7 @@ pub use estimate::count::INTERVAL_MS as LOAD_INTERVAL_MS;
 pub use leaderless::self_report;
 pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};
 pub use preview::preview_jobs;
+pub use release_events::release_events;
 pub use storage::mirrors::mirror_events;
 
 /// The inputs of the placer.

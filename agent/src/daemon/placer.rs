@@ -17,6 +17,7 @@ use agent_core::{
         lease::{LeaderObservation, LeaseStep, PlacerLease},
         mirror_events,
         node_liveness::NodeLiveness,
+        release_events,
     },
 };
 use agent_member::{
@@ -249,6 +250,10 @@ impl PlacerLoop {
         {
             mirror_events(&before, &ledger).into_iter().for_each(|event| self.journal.add(event));
             self.update_round_trips();
+        }
+        if let Some(before) = self.core.ledger() {
+            let events = release_events(&before, &ledger, clock::now().wall_ms);
+            events.into_iter().for_each(|event| self.journal.add(event));
         }
         self.event(PlacerEvent::Ledger(ledger)).await;
         if has_new_roster {

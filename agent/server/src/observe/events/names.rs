@@ -26,7 +26,8 @@ const KINDS: &str = "\
     start_failed started stopping store_failed succeeded successor_failed took_over unhealthy \
     autoscaled unknown_container unpacked update_halted upgrade_done upgrade_failed upgraded upgrading backed_up \
     backup_failed secrets_saved snapshot_saved volume_moved volume_restored move_failed volume_lost voter_added \
-    voter_removed warning connection_refused dns_overloaded volume_size_failed log_gap";
+    voter_removed warning connection_refused dns_overloaded volume_size_failed log_gap \
+    release_began release_done release_failed release_rolled_back release_superseded";
 
 /// Checks the names of a filter that has selected no event.
 ///
