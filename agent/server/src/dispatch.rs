@@ -116,7 +116,7 @@ async fn execute(
         },
         Err(refusal) => Err(refusal.into()),
     };
-    entry.end(&result);
+    entry.end(&result, out.release.take());
     if let (Err(Stopped::Refused(refusal)), Some(job)) = (&mut result, &action.job) {
         add_hint(refusal, &server.common.cell.state(), job, client.user.owner());
     }

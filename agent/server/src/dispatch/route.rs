@@ -134,6 +134,7 @@ impl<C: ChangeHandler<State: HandlerState>> Serve<C> for route::Change {
             read,
             Box::pin(async move {
                 let response = call.receive(cx, C::State::select(server), out).await?;
+                out.release = response.release();
                 out.send(&response.into_reply()).await
             }),
         )

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use agent_member::audit::{Audit, Report};
 use api::{
     access::{Action, Audited},
+    documents::change::ReleaseName,
     observe::audit::Outcome,
 };
 use gossip::{tls::Verify, token::Token};
@@ -57,7 +58,11 @@ impl<'a> PendingEntry<'a> {
         Ok(())
     }
 
-    pub(crate) fn end(mut self, result: &Answered) {
+    pub(crate) fn end(mut self, result: &Answered, release: Option<ReleaseName>) {
+        if let Some(ReleaseName { stack, number }) = release {
+            // The release comes first, because a long list of jobs is truncated.
+            self.report.arguments.insert_str(0, &format!("stack={stack} release={number} "));
+        }
         match result {
             Ok(()) => self.report.outcome = Outcome::Done,
             Err(Stopped::Refused(refusal)) => {

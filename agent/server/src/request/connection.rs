@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use agent_control::errors::no_quorum;
-use api::Reply;
+use api::{Reply, documents::change::ReleaseName};
 use gossip::{
     frame::{self, FrameError},
     parts::{self, Part},
@@ -32,11 +32,13 @@ pub(crate) struct Out {
     pub(crate) has_replied: bool,
     /// Whether a write is incomplete. If it was cancelled, the client cannot parse anything that follows.
     pub(crate) is_writing: bool,
+    /// The release that the response names, for the audit log.
+    pub(crate) release: Option<ReleaseName>,
 }
 
 impl Out {
     pub(crate) fn new(write: impl AsyncWrite + Send + Unpin + 'static) -> Out {
-        Out { write: Box::new(write), has_replied: false, is_writing: false }
+        Out { write: Box::new(write), has_replied: false, is_writing: false, release: None }
     }
 
     pub(crate) async fn send(&mut self, reply: &Reply) -> Answered {

@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 
 use agent_control::errors::failed;
-use api::{Envelope, Reply};
+use api::{Envelope, Reply, documents::change::ReleaseName};
 use model::error::Refusal;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -31,6 +31,11 @@ impl<T> Encoded<T> {
 
     pub(crate) fn into_reply(self) -> Reply {
         Reply::Item(self.json)
+    }
+
+    /// Returns the release that a change has made, if its response names one.
+    pub(crate) fn release(&self) -> Option<ReleaseName> {
+        serde_json::from_value(self.json.get("release")?.clone()).ok()
     }
 
     /// Decodes only the fields that `Part` has.
