@@ -145,7 +145,11 @@ def main(rows, scratch):
         for keeper in hosts[2:]:
             wait(f"{keeper} has the history of {host}", lambda: position(keeper) == position(host))
     for example in covey(asked, "sql")["examples"]:
-        ask(example["name"])
+        # Releases come from the ledger, so the dead nodes are not missing.
+        if example["name"] == "releases":
+            assert sql(asked, "--example", "releases") == ([], [])
+        else:
+            ask(example["name"])
     exports(asked, minutes, events, scratch)
     # The asked node never had a copy of the history of the dead.
     wait("the sums of the dead are copied", lambda: set(dead) <= {row[0] for row in on_host(asked, "days.db", "select node from days")})

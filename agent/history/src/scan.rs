@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
-use query::{page::PageWriter, tables::Table};
+use query::{page::PageWriter, tables::{RELEASES, Table}};
 use rusqlite::{
     Connection, OptionalExtension, Row, params_from_iter,
     types::{Value, ValueRef},
@@ -85,7 +85,7 @@ impl Directory {
     /// # Errors
     /// Fails if the request is invalid, or if the file is missing or unreadable.
     pub fn page(&mut self, request: &PageRequest) -> Result<Page> {
-        match (Table::of(&request.scan), request.file) {
+        match (Table::of(&request.scan).filter(|table| table.name != RELEASES), request.file) {
             (Some(table), Some(id)) if table.newest_by.is_none() => {
                 self.with(id, |file| read(&file.db, &file.node, table, request))
             }

@@ -3,7 +3,7 @@
 use api::observe::sql::SqlExample;
 
 /// All examples. Their names are for `covey report sql --example`.
-pub static EXAMPLES: [SqlExample; 10] = [
+pub static EXAMPLES: [SqlExample; 11] = [
     SqlExample {
         name: "evictions",
         title: "Evictions by band and hour",
@@ -92,5 +92,14 @@ select e.owner, e.job, count(*) as kills, max(u.memory_bytes) >> 20 as mib_befor
 from events e join usage u using (node, owner, job, task_index)
 where e.kind = 'exited' and e.cause = 'oom.limit' and u.time_s = e.time_s / 60 * 60 - 60
 group by e.owner, e.job order by kills desc, e.owner, e.job limit 10",
+    },
+    SqlExample {
+        name: "releases",
+        title: "How often releases fail",
+        sql: "\
+select owner, stack, max(release) as latest, count(*) as recorded,
+  count(failed_job) as failed
+from releases
+group by owner, stack order by failed desc, owner, stack",
     },
 ];

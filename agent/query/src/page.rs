@@ -7,6 +7,7 @@ use std::collections::HashMap;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rusqlite::types::ValueRef;
+use serde_json::Value;
 use wire::observe::sql::Page;
 
 use crate::tables::Kind;
@@ -63,6 +64,19 @@ impl PageWriter {
             }
             self.cells.push(rest as u8);
         }
+    }
+
+    /// Adds a row of integers and strings. Any other value becomes null.
+    pub fn push_json(&mut self, row: &[Value]) {
+        let mut cells = Vec::new();
+        for (place, value) in row.iter().enumerate() {
+            let value = match value {
+                Value::String(text) => ValueRef::Text(text.as_bytes()),
+                other => other.as_i64().map_or(ValueRef::Null, ValueRef::Integer),
+            };
+            cells.push(self.cell(place, value));
+        }
+        self.push(&cells);
     }
 
     /// The size so far.

@@ -109,8 +109,11 @@ const MEMORY_RESERVED: Column = column("memory_reserved_bytes", Integer, "mean r
 const MEMORY_LIMIT: Column =
     column("memory_limit_bytes", Integer, "mean request, which is the limit unless automatic");
 
+/// The only table whose rows come from the ledger instead of the history.
+pub const RELEASES: &str = "releases";
+
 /// All tables. Columns may be added, never changed.
-pub static TABLES: [Table; 4] = [
+pub static TABLES: [Table; 5] = [
     Table {
         name: "events",
         about: "what happened to jobs, tasks and nodes in the last week",
@@ -208,5 +211,25 @@ pub static TABLES: [Table; 4] = [
         ],
         newest_by: Some("task_hours"),
         usual_rows: 1e4,
+    },
+    Table {
+        name: RELEASES,
+        about: "the last 20 releases of each stack",
+        columns: &[
+            column("time_s", Integer, "when the release began, in seconds since 1970"),
+            column("ended_s", Integer, "when the release ended, in seconds since 1970"),
+            column("owner", Text, "the owner of the stack"),
+            column("stack", Text, "the name of the stack"),
+            column("release", Integer, "the number of the release"),
+            column("state", Text, "running, done, rolled_back, failed or superseded"),
+            column("kind", Text, "deploy, edit, variables, rollback or adopted"),
+            column("made_by", Text, "the user who made the release"),
+            column("message", Text, "the message that the user gave"),
+            column("git_commit", Text, "the commit of the repository that the source was in"),
+            column("failed_job", Text, "the job that failed the release"),
+            column("reason", Text, "why that job failed"),
+        ],
+        newest_by: None,
+        usual_rows: 1e3,
     },
 ];

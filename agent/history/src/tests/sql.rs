@@ -1,4 +1,4 @@
-use query::tables::TABLES;
+use query::tables::{RELEASES, TABLES};
 use wire::observe::{
     history::FileId,
     sql::{Condition, DailySum, Page, PageRequest, Scan},
@@ -29,13 +29,13 @@ fn every_column_can_be_read_and_nothing_else() {
     node.record(&events(1..3), &slots(0, 60, |_| vec![task(0, 100)]));
     sums(&mut node, 1);
     let file = node.files.keys().next().copied();
-    for table in &TABLES {
+    for table in TABLES.iter().filter(|table| table.name != RELEASES) {
         let columns: Vec<&str> = table.columns.iter().map(|column| column.name).collect();
         let page =
             node.page(&request(table.name, &columns, file.filter(|_| table.newest_by.is_none()))).unwrap();
         assert!(page.texts.contains(&"n1".into()) && page.next.is_none(), "{}: {page:?}", table.name);
     }
-    for (table, column, file) in [("file", "node", file), ("usage", "subject", file), ("usage", "job", None)]
+    for (table, column, file) in [("file", "node", file), ("usage", "subject", file), ("usage", "job", None), (RELEASES, "stack", file)]
     {
         assert!(node.page(&request(table, &[column], file)).is_err(), "{table} {column}");
     }

@@ -2,6 +2,7 @@
 //! the rows that it needs, and this node fetches them from the cell with the user's rights (`sources`).
 
 mod process;
+mod releases;
 mod sources;
 
 use std::{pin::pin, sync::Arc, time::Duration};

@@ -11,8 +11,9 @@ use std::{
 use agent_member::cell::peers::{AskError, Peers};
 use history::History;
 use host::sync::locked;
+use ledger::Ledger;
 use model::ids::{NodeId, Principal};
-use query::{message::NextPage, tables::Table};
+use query::{message::NextPage, tables::{RELEASES, Table}};
 use tokio::{task::JoinSet, time::timeout};
 use wire::{
     observe::{
@@ -22,6 +23,7 @@ use wire::{
     peer_request::ask,
 };
 
+use super::releases;
 use crate::observe::cell_history::{self, Queries};
 
 /// The maximum number of files from which a scan fetches pages concurrently.
@@ -55,6 +57,8 @@ struct Fetcher {
 /// The sources of one statement.
 pub(super) struct Sources<'a> {
     queries: &'a Queries,
+    /// The ledger as it was when the statement began, so that all its scans see the same releases.
+    ledger: Arc<Ledger>,
     /// The owners whose jobs the user may see, or `None` for all owners.
     owners: Option<BTreeSet<String>>,
     /// See [`PageRequest::hidden_before`].
@@ -73,7 +77,7 @@ impl<'a> Sources<'a> {
         let history = queries.journal.history().clone();
         let fetcher =
             Arc::new(Fetcher { peers, history, missing: Mutex::default(), silent: Mutex::default() });
-        Sources { queries, owners, hidden_before, fetcher, known: None }
+        Sources { queries, ledger, owners, hidden_before, fetcher, known: None }
     }
 
     /// Returns the sorted names of the nodes whose data may be missing.
@@ -101,15 +105,9 @@ impl<'a> Sources<'a> {
     /// Starts a scan. Returns `None` if the scan is invalid.
     pub(super) async fn open(&mut self, scan: Scan) -> Option<OpenScan> {
         let table = Table::of(&scan)?;
-        if self.known.is_none() {
-            self.known = Some(self.list().await);
-        }
-        let (files, nodes) = self.known.as_ref()?;
-        let waiting = match table.newest_by {
-            None => files.clone(),
-            Some(_) => {
-                nodes.iter().map(|node| Source { number: 0, file: None, holders: vec![*node] }).collect()
-            }
+        let (ready, waiting) = match table.name {
+            RELEASES => (releases::pages(&self.ledger, self.owners.as_ref(), table, &scan.columns), Vec::new()),
+            _ => (Vec::new(), self.sources_of(table).await?),
         };
         let request = PageRequest {
             scan,
@@ -118,7 +116,20 @@ impl<'a> Sources<'a> {
             file: None,
             from: None,
         };
-        Some(OpenScan { fetcher: self.fetcher.clone(), request, waiting, fetching: JoinSet::new() })
+        Some(OpenScan { fetcher: self.fetcher.clone(), request, ready, waiting, fetching: JoinSet::new() })
+    }
+
+    async fn sources_of(&mut self, table: &Table) -> Option<Vec<Source>> {
+        if self.known.is_none() {
+            self.known = Some(self.list().await);
+        }
+        let (files, nodes) = self.known.as_ref()?;
+        Some(match table.newest_by {
+            None => files.clone(),
+            Some(_) => {
+                nodes.iter().map(|node| Source { number: 0, file: None, holders: vec![*node] }).collect()
+            }
+        })
     }
 }
 
@@ -126,6 +137,8 @@ impl<'a> Sources<'a> {
 pub(super) struct OpenScan {
     fetcher: Arc<Fetcher>,
     request: PageRequest,
+    /// The pages that need not be fetched.
+    ready: Vec<Page>,
     waiting: Vec<Source>,
     fetching: JoinSet<(Source, Option<Page>)>,
 }
@@ -141,6 +154,9 @@ impl OpenScan {
     }
 
     pub(super) async fn next(&mut self) -> NextPage {
+        if let Some(page) = self.ready.pop() {
+            return Some((0, page));
+        }
         loop {
             while self.fetching.len() < MAX_FETCHING
                 && let Some(source) = self.waiting.pop()

@@ -37,8 +37,8 @@ pub(crate) struct Sql {
 
 /// Write a part of the history to a file
 ///
-/// WHAT is a table of `covey report sql` (events, usage, band_usage, daily), a statement, `trace` or `cell`. Rows of a table have no
-/// particular order. An Avro file contains its schema.
+/// WHAT is a table of `covey report sql` (events, usage, band_usage, daily, releases), a statement, `trace` or `cell`. Rows of a table
+/// have no particular order. An Avro file contains its schema.
 ///
 /// `trace` is the usage of all tasks for `covey-lab simulate overcommit`. `cell` writes nodes.csv and tasks.csv for `covey-lab simulate
 /// placement` into a directory: the nodes and tasks that ran at one moment of the last week.
