@@ -3,7 +3,10 @@
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
-use query::{page::PageWriter, tables::{RELEASES, Table}};
+use query::{
+    page::PageWriter,
+    tables::{RELEASES, Table},
+};
 use rusqlite::{
     Connection, OptionalExtension, Row, params_from_iter,
     types::{Value, ValueRef},

@@ -631,7 +631,8 @@ impl Command {
             }
             Command::Submit(new) => level_of_jobs(new.jobs.iter()),
             Command::Backup(BackupStep::Restore(part)) => {
-                level_of_jobs(part.jobs.iter().map(|job| &job.submission))
+                let of_stacks = if part.stacks.is_empty() { level::first() } else { level::LEVEL_2_1 };
+                level_of_jobs(part.jobs.iter().map(|job| &job.submission)).max(of_stacks)
             }
             _ => level::first(),
         }

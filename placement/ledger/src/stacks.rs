@@ -7,6 +7,7 @@
 mod begin;
 mod edits;
 mod progress;
+mod restore;
 mod wording;
 
 use std::{
@@ -26,6 +27,7 @@ pub use self::{
     begin::{NewRelease, NewSecret},
     edits::Edit,
     progress::{ReleaseStep, dependencies},
+    restore::StackPiece,
 };
 use crate::{
     JobRecord, Ledger, SecretKey, StoredDocument, UnknownFields, UpdateCause, UpdateState,
@@ -265,6 +267,11 @@ impl Stack {
             let oldest = self.releases.iter().position(|release| Some(release.number) != needed);
             self.releases.remove(oldest.unwrap_or_default());
         }
+        self.forget_unused();
+    }
+
+    /// Deletes the definitions and sources to which no release refers.
+    fn forget_unused(&mut self) {
         let jobs = self.releases.iter().flat_map(|release| release.jobs.values());
         let used: BTreeSet<&String> = jobs.map(|job| &job.definition).collect();
         self.definitions.retain(|hash, _| used.contains(hash));

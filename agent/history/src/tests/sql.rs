@@ -35,8 +35,12 @@ fn every_column_can_be_read_and_nothing_else() {
             node.page(&request(table.name, &columns, file.filter(|_| table.newest_by.is_none()))).unwrap();
         assert!(page.texts.contains(&"n1".into()) && page.next.is_none(), "{}: {page:?}", table.name);
     }
-    for (table, column, file) in [("file", "node", file), ("usage", "subject", file), ("usage", "job", None), (RELEASES, "stack", file)]
-    {
+    for (table, column, file) in [
+        ("file", "node", file),
+        ("usage", "subject", file),
+        ("usage", "job", None),
+        (RELEASES, "stack", file),
+    ] {
         assert!(node.page(&request(table, &[column], file)).is_err(), "{table} {column}");
     }
     assert_eq!(node.warnings, BTreeSet::new());

@@ -114,7 +114,8 @@ calls! {
         verb: Verb::new("snapshot restore", Need::Admin, Audited::AtEnd),
         action: |call, action| {
             let counts = format!("submitted={} stopped={}", call.part.jobs.len(), call.part.stop.len());
-            action.flag("settings", call.part.cell.is_some()).with(counts)
+            let action = action.flag("settings", call.part.cell.is_some());
+            action.flag("releases", !call.part.stacks.is_empty()).with(counts)
         },
         events: ["snapshot_restored"],
         uses_sealed_values: true,
@@ -184,8 +185,9 @@ impl Bounded for Box<RestorePart> {
     fn check(&self, _: &str, (): ()) -> Checked {
         // Only admins can send this. The ledger validates the names, and the request size limit bounds the
         // rest.
-        let RestorePart { cell: _, stop, jobs } = &**self;
+        let RestorePart { cell: _, stop, jobs, stacks } = &**self;
         items("jobs", stop.len().max(jobs.len()), MAX_JOBS)?;
+        items("stacks", stacks.len(), MAX_JOBS)?;
         jobs.iter().try_for_each(|job| job_document(&job.submission.document))
     }
 }

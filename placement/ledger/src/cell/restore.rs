@@ -27,6 +27,7 @@ use crate::{
     addons::backups::{BackupStore, SnapshotSchedule},
     answer::CHANGED,
     context::Context,
+    stacks::StackPiece,
     wording::excerpt,
 };
 
@@ -41,6 +42,7 @@ pub struct RestorePart {
     pub cell: Option<RestoredCell>,
     pub stop: Vec<JobKey>,
     pub jobs: Vec<RestoredJob>,
+    pub stacks: Vec<StackPiece>,
 }
 
 /// Everything that a restore sets apart from jobs. Users and owners who are not listed are left unchanged.
@@ -109,6 +111,7 @@ impl Ledger {
         let Ledger { principals, removed_users, quotas, bounds, ceilings, roster, leases, .. } = self;
         let reissued_names = self.reissued_names;
         let teams = self.teams;
+        let stacks = self.stacks;
         for record in jobs.values_mut().map(Arc::make_mut) {
             let nodes = &mut record.nodes.list;
             nodes.iter_mut().for_each(|(node, _)| *node = numbers.get(node).copied().unwrap_or_default());
@@ -134,6 +137,7 @@ impl Ledger {
             Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, ..Ledger::default() };
         Ledger {
             jobs,
+            stacks,
             principals,
             removed_users,
             teams,
@@ -164,6 +168,7 @@ impl Ledger {
             new.await_restored_volumes(at, &job.submission.job);
         }
         new.choose_ports(part.jobs.iter().map(|job| &job.submission.job));
+        part.stacks.iter().for_each(|piece| new.restore_stack(at, piece));
         *self = new;
         Ok(CHANGED)
     }

@@ -129,7 +129,7 @@ impl Ledger {
                 let _ =
                     self.begin_releases(at, Change { before, submitted: None, secrets: &BTreeSet::new() });
             }
-            Command::Backup(BackupStep::Restore(_)) => self.adopt_stacks(at.ms),
+            Command::Backup(BackupStep::Restore(part)) if part.stacks.is_empty() => self.adopt_stacks(at.ms),
             _ => {}
         }
         if matches!(command, Command::Delete { .. } | Command::Volumes(_)) {
@@ -152,26 +152,32 @@ impl Ledger {
         let of_jobs = self.jobs.iter().filter_map(|(job, record)| Some(job.sibling(record.released_with()?)));
         for key in of_jobs.collect::<BTreeSet<StackKey>>() {
             let mut stack = self.stacks.get(&key).map(|stack| Stack::clone(stack)).unwrap_or_default();
-            if stack.releases.iter().any(|release| release.kind != ReleaseKind::Adopted) {
+            if stack.has_history() {
                 continue;
             }
-            let updating = self.members(&key).filter(|(_, record)| record.open_update().is_some());
-            let mut release = Release {
-                number: 1,
-                kind: ReleaseKind::Adopted,
-                at_ms: now_ms,
-                jobs: self.store_definitions(&key, &mut stack),
-                changed: updating.map(|(job, _)| job.name.clone()).collect(),
-                ..Release::default()
-            };
-            if release.changed.is_empty() {
-                release.end(ReleaseState::Done, now_ms);
-            }
+            let release = self.adopted_release(&key, &mut stack, now_ms);
             // A restore brings the jobs of a stack in several entries.
             stack.releases.clear();
             stack.push(release);
             self.stacks.insert(key, Arc::new(stack));
         }
+    }
+
+    /// Returns a first release that records the jobs of a stack as they are. It waits only for their open updates.
+    pub(super) fn adopted_release(&self, key: &StackKey, stack: &mut Stack, now_ms: u64) -> Release {
+        let updating = self.members(key).filter(|(_, record)| record.open_update().is_some());
+        let mut release = Release {
+            number: 1,
+            kind: ReleaseKind::Adopted,
+            at_ms: now_ms,
+            jobs: self.store_definitions(key, stack),
+            changed: updating.map(|(job, _)| job.name.clone()).collect(),
+            ..Release::default()
+        };
+        if release.changed.is_empty() {
+            release.end(ReleaseState::Done, now_ms);
+        }
+        release
     }
 
     fn concerns_stack(&self, new: &Submissions) -> bool {

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use ledger::{
     Answer, BackupStep, BackupStore, Command, Completion, Entry, Expect, Holder, LeaseChanges, Ledger,
     RestorePlan, Role, Sealed, SnapshotSchedule,
+    level::LEVEL_2_1,
+    stacks::{NewRelease, ReleaseState, ReleaseStep, Source},
 };
 use model::{
     error::ErrorCode,
@@ -289,4 +291,56 @@ fn a_new_user_inherits_nothing_from_a_removed_user_or_a_former_team() {
         assert!(plan(&saved, &present).start.is_empty());
         assert!(present.omit_earlier_owners(&downloaded).is_empty());
     }
+}
+
+fn cell_with_releases(id: &str) -> Ledger {
+    let mut ledger = cell(id);
+    apply(&mut ledger, Command::RaiseLevel { level: LEVEL_2_1 });
+    ledger
+}
+
+/// Begins a release of the stack `shop`, whose only job and whose source depend on `text`.
+fn begin_release(ledger: &mut Ledger, text: &str) {
+    let document = json!({"stack": "shop", "task": {"env": {"TEXT": text}}});
+    let Command::Submit(mut new) = submission("shop-web", document) else { panic!("not a submission") };
+    let source = Source { json: text.repeat(900_000).into(), ..Source::default() };
+    new.alone = false;
+    new.release =
+        Some(Box::new(NewRelease { stack: "shop".into(), source: Some(source), ..NewRelease::default() }));
+    apply(ledger, Command::Submit(new));
+}
+
+/// Returns the state of each release of `shop`, and the first letter of its source.
+fn history(ledger: &Ledger) -> Vec<(ReleaseState, &str)> {
+    let stack = ledger.stacks.get(&job("ann", "shop")).unwrap();
+    stack.releases.iter().map(|it| (it.state, &stack.source(it).unwrap().json[..1])).collect()
+}
+
+#[test]
+fn a_restore_keeps_releases_and_sources_and_leaves_no_release_running() {
+    use ReleaseState::{Done, Superseded};
+    let shop = job("ann", "shop");
+    let mut old = cell_with_releases("old");
+    begin_release(&mut old, "a");
+    apply(&mut old, Command::StepRelease { stack: shop.clone(), release: 1, step: ReleaseStep::Finish });
+    let finished = old.clone().without_members(&Default::default());
+    begin_release(&mut old, "b");
+    let running = old.without_members(&Default::default());
+
+    let mut present = cell_with_releases("new");
+    restore(&finished, &mut present, 2_000);
+    assert_eq!(history(&present), [(Done, "a")]);
+
+    let mut present = cell_with_releases("new");
+    let plan = restore(&running, &mut present, 2_000);
+    assert!(plan.parts.iter().all(|part| serde_json::to_vec(part).unwrap().len() < 1 << 20));
+    assert_eq!(history(&present), [(Done, "a"), (Superseded, "b"), (Done, "b")]);
+    let released = &present.stacks.get(&shop).unwrap().latest().unwrap().jobs["shop-web"];
+    assert_eq!(released.version, present.jobs[&job("ann", "shop-web")].version);
+    restore(&running, &mut present, 3_000);
+    assert_eq!(history(&present).len(), 3, "a repeated restore adds no release");
+
+    let mut not_upgraded = cell("new");
+    restore(&running, &mut not_upgraded, 2_000);
+    assert!(not_upgraded.stacks.is_empty());
 }

@@ -13,7 +13,10 @@ use history::History;
 use host::sync::locked;
 use ledger::Ledger;
 use model::ids::{NodeId, Principal};
-use query::{message::NextPage, tables::{RELEASES, Table}};
+use query::{
+    message::NextPage,
+    tables::{RELEASES, Table},
+};
 use tokio::{task::JoinSet, time::timeout};
 use wire::{
     observe::{
@@ -106,7 +109,9 @@ impl<'a> Sources<'a> {
     pub(super) async fn open(&mut self, scan: Scan) -> Option<OpenScan> {
         let table = Table::of(&scan)?;
         let (ready, waiting) = match table.name {
-            RELEASES => (releases::pages(&self.ledger, self.owners.as_ref(), table, &scan.columns), Vec::new()),
+            RELEASES => {
+                (releases::pages(&self.ledger, self.owners.as_ref(), table, &scan.columns), Vec::new())
+            }
             _ => (Vec::new(), self.sources_of(table).await?),
         };
         let request = PageRequest {

@@ -71,6 +71,7 @@ impl ChangeHandler for calls::RestoreSnapshot {
         let part = &self.part;
         let what = match part.cell {
             Some(_) => "settings, quotas and rights".into(),
+            None if !part.stacks.is_empty() => "the releases of stacks".into(),
             None => format!("{} jobs submitted, {} stopped", part.jobs.len(), part.stop.len()),
         };
         let event =

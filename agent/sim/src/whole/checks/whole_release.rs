@@ -36,7 +36,8 @@ pub(in crate::whole) fn is_on_one_release(
             return Err(format!("{job} is not in release {number}").into());
         };
         let outcome = rollback.and_then(|rollback| rollback.outcomes.get(&job.name));
-        let keeps_image = outcome == Some(&Outcome::KeptImage) && record.job().is_ok_and(|job| job.keeps_data());
+        let keeps_image =
+            outcome == Some(&Outcome::KeptImage) && record.job().is_ok_and(|job| job.keeps_data());
         let is_released =
             record.document.is_equivalent(&definition.document.load()) && record.images == definition.images;
         if !is_released && !keeps_image {

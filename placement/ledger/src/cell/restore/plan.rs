@@ -1,16 +1,21 @@
 //! Compares a snapshot with the present ledger.
 
+use std::collections::BTreeSet;
+
 use model::{
     error::Refusal,
     ids::JobKey,
     job::document::{StoredJob, memory_bytes, with_job_settings},
     volume::VolumeKey,
 };
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::{RestorePart, RestoredCell, RestoredJob, RestoredUser};
 use crate::{
-    BackupStep, Command, Expect, JobRecord, Ledger, Submission, VolumeCopy, jobs::submit_all::after,
+    BackupStep, Command, Expect, JobRecord, Ledger, Submission, VolumeCopy,
+    jobs::submit_all::after,
+    stacks::{StackKey, StackPiece},
 };
 
 /// A part must fit in one request, which limits its number of jobs, their JSON size and their size in memory.
@@ -83,7 +88,13 @@ impl RestorePlan {
             .stop
             .chunks(MAX_PART_JOBS)
             .map(|stop| RestorePart { stop: stop.into(), ..RestorePart::default() });
-        plan.parts.extend(stops.chain(split(changed.into_iter().chain(started))));
+        plan.parts.extend(stops);
+        for jobs in split(changed.into_iter().chain(started), job_memory_bytes) {
+            plan.parts.push(RestorePart { jobs, ..RestorePart::default() });
+        }
+        for stacks in split(stack_pieces(saved, present), |piece| memory_bytes(&json!(piece))) {
+            plan.parts.push(RestorePart { stacks, ..RestorePart::default() });
+        }
         let mut tried = present.clone();
         for part in &plan.parts {
             let command = Command::Backup(BackupStep::Restore(Box::new(part.clone())));
@@ -150,25 +161,38 @@ fn cell(saved: &Ledger, present: &Ledger) -> RestoredCell {
     }
 }
 
-fn split(jobs: impl Iterator<Item = RestoredJob>) -> Vec<RestorePart> {
-    let mut parts = Vec::<RestorePart>::new();
+/// Returns the pieces of the stacks whose jobs are restored. A cell whose upgrade is not finished has no releases.
+fn stack_pieces(saved: &Ledger, present: &Ledger) -> Vec<StackPiece> {
+    let live = saved.jobs.iter().filter(|(_, record)| present.has_releases() && !record.is_ended());
+    let keys: BTreeSet<StackKey> = live.filter_map(|(job, _)| saved.stack_of(job)).collect();
+    let different = keys.iter().filter(|&key| saved.stacks.get(key) != present.stacks.get(key));
+    different.flat_map(|key| saved.stacks.get(key).cloned().unwrap_or_default().pieces(key)).collect()
+}
+
+fn job_memory_bytes(job: &RestoredJob) -> usize {
+    let indexes = job.succeeded.len() + job.stopped_indexes.len();
+    memory_bytes(&job.submission.document) + indexes * 2 * size_of::<Value>()
+}
+
+/// Groups items so that each group fits in one part.
+fn split<T: Serialize>(items: impl IntoIterator<Item = T>, memory_of: fn(&T) -> usize) -> Vec<Vec<T>> {
+    let mut groups = Vec::<Vec<T>>::new();
     let mut bytes = 0;
     let mut memory = 0;
-    for job in jobs {
-        let length = serde_json::to_vec(&job).map_or(0, |json| json.len());
-        let indexes = job.succeeded.len() + job.stopped_indexes.len();
-        let size = memory_bytes(&job.submission.document) + indexes * 2 * size_of::<Value>();
+    for item in items {
+        let length = serde_json::to_vec(&item).map_or(0, |json| json.len());
+        let size = memory_of(&item);
         bytes += length;
         memory += size;
         let fits = bytes <= MAX_PART_BYTES && memory <= MAX_PART_MEMORY_BYTES;
-        match parts.last_mut().filter(|part| fits && part.jobs.len() < MAX_PART_JOBS) {
-            Some(part) => part.jobs.push(job),
+        match groups.last_mut().filter(|group| fits && group.len() < MAX_PART_JOBS) {
+            Some(group) => group.push(item),
             None => {
-                parts.push(RestorePart { jobs: Vec::from([job]), ..RestorePart::default() });
+                groups.push(Vec::from([item]));
                 bytes = length;
                 memory = size;
             }
         }
     }
-    parts
+    groups
 }
