@@ -9,7 +9,7 @@ const TIMEOUT_MS = 300_000;
 export class Draft {
   /** Null until the definition has loaded. */
   text = null;
-  /** The versions of the jobs on which the text is based. */
+  /** The versions of the jobs on which the text is based, or the `storedFile` with its path and release. */
   read = {};
   preview = null;
   error = null;
@@ -21,6 +21,7 @@ export class Draft {
   constructor(kind, owner, name) {
     this.source = kind && api(['editor', `${kind}s`, owner, name]);
     this.scope = { owner, stack: kind === 'stack' ? name : undefined };
+    this.stack = kind === 'stack' && ['stacks', owner, name];
     this.storageKey = `draft ${session.user} ${this.source ?? 'new'}`;
     const saved = sessionStorage.getItem(this.storageKey);
     this.isChanged = Boolean(saved);
@@ -28,8 +29,21 @@ export class Draft {
     else this.discard();
   }
 
+  /** Set if the text is the main Compose file of a stack. The cell releases it without a preview. */
+  get storedFile() {
+    return this.read.storedFile;
+  }
+
   get canBeApplied() {
-    return !this.busy && this.preview?.errors.length === 0;
+    return !this.busy && (this.storedFile ? this.isChanged : this.preview?.errors.length === 0);
+  }
+
+  /** Returns the current `text`, and what it was `read` from. */
+  async load() {
+    const stored = this.stack && (await get(api([...this.stack, 'source'])));
+    if (!stored || stored.files.length === 0) return get(this.source);
+    const [{ path, text }] = stored.files;
+    return { text, read: { storedFile: { path, release: stored.read } } };
   }
 
   async attempt(step) {
@@ -51,15 +65,15 @@ export class Draft {
   /** Returns null if no job has changed. A port that is taken is a conflict too. */
   async newerDefinition() {
     const removed = error => (error.code === 'not_found' ? { text: '', read: {} } : null);
-    const current = this.source && (await get(this.source).catch(removed));
+    const current = this.source && (await this.load().catch(removed));
     return current && JSON.stringify(current.read) !== JSON.stringify(this.read) ? current : null;
   }
 
-  async send(action, read) {
-    const response = await request(api(['editor', action]), {
+  async send(segments, body) {
+    const response = await request(api(segments), {
       method: 'POST',
       headers: { 'Content-Type': 'application/json' },
-      body: JSON.stringify({ ...this.scope, text: this.text, read }),
+      body: JSON.stringify(body),
       signal: AbortSignal.timeout(TIMEOUT_MS),
     });
     return response.json().catch(() => Promise.reject(UNREACHABLE));
@@ -80,7 +94,7 @@ export class Draft {
 
   discard() {
     return this.attempt(async () => {
-      const { text, read } = this.source ? await get(this.source) : { text: '', read: {} };
+      const { text, read } = this.source ? await this.load() : { text: '', read: {} };
       Object.assign(this, { text, read, preview: null, theirs: null, isChanged: false });
       sessionStorage.removeItem(this.storageKey);
     });
@@ -88,8 +102,8 @@ export class Draft {
 
   check() {
     return this.attempt(async () => {
-      const { text } = this;
-      const preview = await this.send('preview', this.read);
+      const { text, read } = this;
+      const preview = this.storedFile ? null : await this.send(['editor', 'preview'], { ...this.scope, text, read });
       this.preview = text === this.text ? preview : null;
       this.theirs = null;
     });
@@ -105,7 +119,10 @@ export class Draft {
   /** Returns the submitted jobs, or null after an error. */
   apply() {
     return this.attempt(async () => {
-      const submitted = await this.send('apply', this.preview.read);
+      const { text, storedFile } = this;
+      const submitted = await (storedFile
+        ? this.send([...this.stack, 'change'], { files: { [storedFile.path]: text }, read: storedFile.release })
+        : this.send(['editor', 'apply'], { ...this.scope, text, read: this.preview.read }));
       sessionStorage.removeItem(this.storageKey);
       invalidate();
       return submitted;

@@ -14,6 +14,7 @@ const LEADS = {
   new: 'Paste a job file or a Compose file. It cannot use local files or environment variables.',
   job: 'Hidden values stay as they are unless you replace them.',
   stack: 'Change its jobs here, or replace the text with a Compose file. Hidden values stay as they are.',
+  source: 'This is the stack\'s main Compose file. To change its other files or to build images, use covey up.',
 };
 
 /** The open editor: its `address`, its `draft`, and at the end what was `submitted`. */
@@ -34,7 +35,7 @@ function textSection(draft, refused) {
     <div class="editor"><div><pre aria-hidden="true">${lineNumbers(lines, draft.preview?.errors ?? [])}</pre>
       <textarea rows="${Math.max(MIN_ROWS, lines + 1)}" wrap="off" spellcheck="false" autocapitalize="off"
         autocorrect="off" aria-label="Definition" placeholder="${EXAMPLE}"></textarea></div></div>
-    <div class="buttons">${action('check', 'Preview', !refused, !draft.canBeApplied)}
+    <div class="buttons">${!draft.storedFile && action('check', 'Preview', !refused, !draft.canBeApplied)}
       ${action('apply', 'Apply', !refused && draft.canBeApplied, draft.canBeApplied)}
       ${action('discard', 'Discard changes', draft.isChanged)}</div>
     ${refused && note(refused)}</section>`;
@@ -64,9 +65,10 @@ function conflict(theirs, text) {
     <p class="note"><button class="button" data-editor="rebase">Continue with my text</button></p>`;
 }
 
-function outcome({ busy, error, theirs, preview, text }) {
+function outcome({ busy, error, theirs, preview, text, storedFile }) {
   if (busy) return placeholder(null, 3);
   if (error) return [diagnostic(error, 'bad'), theirs && conflict(theirs, text)];
+  if (storedFile) return note('Apply checks the file and makes a release of it, which runs steps such as migrations.');
   if (!preview) return note('Preview (Ctrl+Enter) checks the text and shows what would change.');
   if (preview.errors.length > 0) return preview.errors.map(item => diagnostic(item, 'bad'));
   return html`<ul class="editor-jobs">${preview.diff.jobs.map(jobChange)}</ul>${forecast(preview.diff)}
@@ -88,7 +90,7 @@ export function editorView([kind, owner, name]) {
   const heading = kind ? html`Edit ${kind} <span class="mono">${nameOf({ owner, name })}</span>` : 'Deploy';
   if (submitted) return [title(heading), submittedSection(submitted)];
   if (draft.text === null) return [title(heading), placeholder(draft.error)];
-  return [title(heading, LEADS[kind ?? 'new']), columns(
+  return [title(heading, LEADS[draft.storedFile ? 'source' : kind ?? 'new']), columns(
     textSection(draft, refusal({ owner: owner ?? session.user })),
     section('Preview', html`<div class="editor-outcome" aria-live="polite">${outcome(draft)}</div>`),
   )];

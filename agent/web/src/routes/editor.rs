@@ -52,7 +52,7 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         route!(GET "/v1/editor/jobs/{owner}/{name}", "Returns a job as text for editing", () -> EditorText,
             |c| Document(text_of(c, vec![c.job()?]).await?)),
-        route!(GET "/v1/editor/stacks/{owner}/{name}", "Returns the jobs of a stack as text for editing",
+        route!(GET "/v1/editor/stacks/{owner}/{name}", "Returns the jobs of a stack that has no source, for editing",
             () -> EditorText, |c| {
             let jobs = jobs_of_stack(c).await?;
             Document(text_of(c, jobs).await?)
@@ -97,9 +97,21 @@ async fn jobs_of(context: &Context, owner: &str) -> Result<Vec<JobSummary>, Refu
     Ok(jobs)
 }
 
+/// Replacing the generated jobs of such a stack would skip its steps, and would leave its source outdated.
+async fn check_has_no_source(context: &Context, owner: &str, name: &str) -> Result<(), Refusal> {
+    let stack = JobName { owner: Some(owner.into()), name: name.into() };
+    if context.ask(calls::ShowSource { stack }).await?.files.is_empty() {
+        return Ok(());
+    }
+    let message = format!("the stack {name} is released from its stored Compose file");
+    Err(Refusal::invalid(message)
+        .with_hint("change that file with \"Edit stack\" on the page, or with `covey up`"))
+}
+
 async fn jobs_of_stack(context: &Context) -> Result<Vec<JobName>, Refusal> {
     let JobName { owner, name } = context.job()?;
     let owner = owner_or_caller(context, owner);
+    check_has_no_source(context, &owner, &name).await?;
     let mut jobs = jobs_of(context, &owner).await?;
     jobs.retain(|job| job.labels.get(STACK_LABEL) == Some(&name));
     // Editing a running stack must not start the jobs that were stopped or are done.

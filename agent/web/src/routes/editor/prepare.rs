@@ -17,7 +17,7 @@ use model::{
     job::stack::STACK_LABEL,
 };
 
-use super::{Versions, jobs_of, parser};
+use super::{Versions, check_has_no_source, jobs_of, parser};
 use crate::route::Context;
 
 /// A request to preview or apply a text.
@@ -75,6 +75,9 @@ pub(super) async fn prepare(context: &Context, edit: &Edit) -> Result<Prepared, 
     let first_facts = facts.clone();
     let outline =
         parser::run(context, move || pasted::outline(&text, &first_facts)).await?.map_err(Rejected::Text)?;
+    if let Some(stack) = outline.stack.as_ref().or(edit.pasted.stack.as_ref()) {
+        check_has_no_source(context, &edit.owner, stack).await?;
+    }
 
     let jobs = jobs_of(context, &edit.owner).await?;
     let mut current = BTreeMap::new();
