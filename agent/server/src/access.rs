@@ -1,10 +1,9 @@
-//! Requests about users, tokens, quota, secrets and the audit log. Rights are checked in
+//! Requests about users, tokens, quota and the audit log. Rights are checked in
 //! `request::authorization`.
 
 mod audit_log;
 pub(crate) mod node_limits;
 mod quota;
-pub(crate) mod secrets;
 mod tokens;
 
 use agent_member::{audit::Audit, cell::Cell, journal::of_cell};

@@ -1,4 +1,4 @@
-//! Requests that list, submit, change and watch jobs.
+//! Requests that list, submit, change and watch jobs, and that set their secrets and variables.
 
 mod defaults;
 mod digests;
@@ -9,6 +9,8 @@ mod lifecycle;
 pub(crate) mod locate;
 mod mirror_notes;
 pub(crate) mod route_secrets;
+mod secrets;
+mod sources;
 mod start;
 pub(crate) mod submit;
 mod watch;

@@ -6,7 +6,7 @@
 //! 1. [`listeners`] accept connections, and [`dispatch`] passes each call to its handler. Only this layer sees the
 //!    whole [`Server`].
 //! 2. Each feature implements the handlers of its calls: `jobs`, `stacks`, `tasks`, `nodes`, `cell`, `access`, `observe`,
-//!    `explain`, `alerts`, `sources` and `storage`. A handler receives the request's context, which has
+//!    `explain`, `alerts` and `storage`. A handler receives the request's context, which has
 //!    the handles of [`Common`], and the one component that it names as its `State`.
 //! 3. [`request`] has what all features share, including authorization and the handler traits.
 //!
@@ -24,7 +24,6 @@ pub mod listeners;
 pub mod nodes;
 mod observe;
 pub mod request;
-mod sources;
 mod stacks;
 pub mod start;
 mod storage;

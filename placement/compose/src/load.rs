@@ -12,15 +12,13 @@ use crate::{
     budget::{Budget, check_stack_name},
     merge::{merge, normalize, remove_resets},
     message::{Place, Result, Source},
-    variables::Variables,
+    variables::{PROJECT_NAME, Variables},
     yaml::{self, Data, Node},
 };
 
 /// The limit on the number of included files, and on the length of an `extends` chain.
 const MAX_FILES: usize = 64;
 pub(crate) const MAX_SERVICES: usize = 500;
-/// The variable that has the name of the stack.
-pub(crate) const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 struct Loader<'a> {
     disk: &'a dyn Disk,

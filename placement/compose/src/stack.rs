@@ -9,11 +9,12 @@ use serde_json::json;
 
 use crate::{
     Disk, Facts, Input, Job, Predecessor, Stack,
-    load::{MAX_SERVICES, PROJECT_NAME, load, load_for_name},
+    load::{MAX_SERVICES, load, load_for_name},
     message::{Message, Result},
     paths::{self, NodePath, STAY_VOLUME, shared_path},
     service::{Project, Service, sidecars},
     units::label,
+    variables::PROJECT_NAME,
     yaml::Node,
 };
 

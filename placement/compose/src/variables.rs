@@ -8,10 +8,12 @@ use std::{
 
 use crate::{
     FileVariable,
-    load::PROJECT_NAME,
     message::{Message, Place, Result, Source},
     yaml::{Data, Node},
 };
+
+/// The variable that has the name of the stack.
+pub(crate) const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 /// The limit on the total size of substituted values, since a short file can reference a long variable many
 /// times.

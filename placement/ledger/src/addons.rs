@@ -3,4 +3,5 @@
 pub(crate) mod alerts;
 pub(crate) mod backups;
 pub(crate) mod domains;
+pub(crate) mod joint_rollback;
 pub(crate) mod secrets;

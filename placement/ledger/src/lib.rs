@@ -17,12 +17,13 @@ mod cell;
 mod context;
 mod entry_format;
 mod jobs;
-mod joint_rollback;
 pub mod level;
+mod new_release;
 mod pairs;
 mod rejection;
 mod requests;
 mod role;
+mod sealed;
 pub mod stacks;
 mod volumes;
 mod wording;
@@ -75,7 +76,8 @@ pub use crate::{
             Certificate, DomainRecord, DomainSettings, DomainStep, JobRoute, MAX_CELL_ROUTES,
             MAX_CHAIN_BYTES, Order, OrderFailure,
         },
-        secrets::{MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord, Secrets},
+        joint_rollback::{EarlierValue, JobVersion},
+        secrets::{MAX_SECRET_BYTES, SecretKey, SecretRecord, Secrets},
     },
     answer::{Access, Answer, AnsweredRequest},
     cell::{
@@ -112,9 +114,9 @@ pub use crate::{
         system::{NodeUse, SystemNodes},
         update::{StuckTask, Update, UpdateCause, UpdateState, UpdateStep, UpdateVerb},
     },
-    joint_rollback::{EarlierValue, JobVersion},
     rejection::Rejection,
     role::Role,
+    sealed::Sealed,
     volumes::{
         EarlierName, VolumeChange, VolumeCopy, VolumeRecord, VolumeStep, VolumeUpdate, Volumes,
         mirrors::{self, Mirror, MirrorChange, MirrorStep, Pair, PairChange},

@@ -24,14 +24,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    begin::{NewRelease, NewSecret},
-    edits::Edit,
     progress::{ReleaseStep, dependencies},
     restore::StackPiece,
 };
 use crate::{
-    JobRecord, Ledger, SecretKey, StoredDocument, UnknownFields, UpdateCause, UpdateState,
-    jobs::share::RECORD_BYTES,
+    JobRecord, Ledger, SecretKey, StoredDocument, UnknownFields, UpdateState, jobs::share::RECORD_BYTES,
+};
+pub use crate::{
+    jobs::update::Failure,
+    new_release::{Edit, NewRelease, NewSecret, ReleaseKind, Source},
 };
 
 /// Stacks are named like jobs: by an owner and a name.
@@ -65,17 +66,6 @@ pub struct Definition {
     pub document: StoredDocument,
     /// The digest of each image, by its name.
     pub images: BTreeMap<String, String>,
-}
-
-/// The Compose files from which the jobs of a release were converted.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct Source {
-    /// The files and the options of the conversion, as JSON. The ledger does not read it.
-    #[schemars(with = "String")]
-    pub json: Arc<str>,
-    /// The names of the images that the stack builds.
-    #[serde(default)]
-    pub builds: BTreeSet<String>,
 }
 
 /// One change of a stack.
@@ -133,39 +123,12 @@ pub enum ReleaseState {
     Superseded,
 }
 
-/// What has made a release.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum ReleaseKind {
-    /// The stack's files were submitted.
-    #[default]
-    Deploy,
-    /// Single jobs were changed, scaled, rolled back or removed.
-    Edit,
-    /// The stored source was released with other variables.
-    Variables,
-    /// A user went back to the release with this number.
-    Rollback { to: u64 },
-    /// The jobs existed before the cell recorded their releases.
-    Adopted,
-}
-
 /// One job of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleasedJob {
     pub version: Version,
     /// The hash of its definition (see [`Stack::definition`]).
     pub definition: String,
-}
-
-/// Why a release has failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Failure {
-    /// The name of the job that has failed it.
-    pub job: String,
-    /// The task whose log shows the failure, if a single task is to blame.
-    pub index: Option<u32>,
-    pub cause: UpdateCause,
 }
 
 /// The return of a failed release.

@@ -27,11 +27,11 @@ use super::{
 use crate::{
     alerts,
     jobs::route_secrets,
+    jobs::sources::seal,
     request::{
         connection::Decided,
         context::{Context, owner_of},
     },
-    sources::seal,
 };
 
 pub(crate) fn check_count(count: u32) -> Result<(), Refusal> {

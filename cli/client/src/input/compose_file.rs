@@ -32,9 +32,10 @@ use serde_json::Value;
 
 use self::{
     disk::RealDisk,
-    stored::{Converter, Finished, OnChanges},
+    stored::{Converter, Finished},
 };
 use crate::{
+    args::jobs::run::OnChanges,
     args::jobs::stack::ComposeOptions,
     document,
     failure::Failure,

@@ -23,9 +23,10 @@ use serde_json::Value;
 use tokio::{sync::mpsc::unbounded_channel, task::spawn_blocking};
 
 use crate::{
+    args::jobs::run::OnChanges,
     args::values::names::is_configuration,
     failure::Failure,
-    input::compose_file::{self, Converted, Purpose, Request, stored::OnChanges},
+    input::compose_file::{self, Converted, Purpose, Request},
     jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError},
     os,
     session::Session,

@@ -10,9 +10,9 @@ use sha2::{Digest, Sha256};
 
 use super::{Project, Service, devices, docker_socket, nfs};
 use crate::{
-    load::PROJECT_NAME,
     message::{Place, Result, clean_path},
     units::{self, label, show_size},
+    variables::PROJECT_NAME,
     yaml::Node,
 };
 

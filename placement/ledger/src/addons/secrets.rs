@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     error::Refusal,
-    ids::{CellId, JobKey, Principal},
+    ids::{JobKey, Principal},
     job::{
         Job, Template,
         domain::Route,
@@ -12,11 +12,10 @@ use model::{
         name::is_label,
     },
 };
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, CurrentDocument, EarlierValue, JobRecord, Ledger,
+    Answer, CurrentDocument, EarlierValue, JobRecord, Ledger, Sealed,
     answer::{CHANGED, UNCHANGED},
     context::Context,
 };
@@ -30,15 +29,6 @@ const MAX_OWNER_BYTES: u64 = 16 << 20;
 
 /// Secrets are named like jobs: by an owner and a name.
 pub type SecretKey = JobKey;
-
-/// A value that only the holders of the cell's authority can read.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Sealed {
-    /// The fingerprint of the authority to which the value is sealed.
-    pub authority: CellId,
-    /// The ciphertext: an age file in Base64.
-    pub text: String,
-}
 
 /// The present version of a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

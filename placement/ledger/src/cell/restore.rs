@@ -169,6 +169,9 @@ impl Ledger {
         }
         new.choose_ports(part.jobs.iter().map(|job| &job.submission.job));
         part.stacks.iter().for_each(|piece| new.restore_stack(at, piece));
+        if part.stacks.is_empty() && new.has_releases() {
+            new.adopt_stacks(at.ms);
+        }
         *self = new;
         Ok(CHANGED)
     }

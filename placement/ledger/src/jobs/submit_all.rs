@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use crate::{
     Answer, Expect, JobRecord, Ledger, Origin, UpdateState, context::Context, level::LEVEL_2_1,
-    stacks::NewRelease, wording::excerpt,
+    new_release::NewRelease, wording::excerpt,
 };
 
 /// The jobs that one entry creates or changes. Either all of them are accepted, or none.

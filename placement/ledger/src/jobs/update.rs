@@ -27,7 +27,6 @@ use crate::{
     Answer, CurrentDocument, JobRecord, Ledger, NodeUse, UnknownFields, VersionRecord,
     answer::{CHANGED, UNCHANGED},
     context::Context,
-    stacks::Failure,
 };
 
 pub use self::cause::{StuckTask, UpdateCause};
@@ -105,6 +104,16 @@ pub enum UpdateState {
     Done,
     /// Rolled back: every index has the old version again.
     Back,
+}
+
+/// Why a release has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Failure {
+    /// The name of the job that has failed it.
+    pub job: String,
+    /// The task whose log shows the failure, if a single task is to blame.
+    pub index: Option<u32>,
+    pub cause: UpdateCause,
 }
 
 impl UpdateState {

@@ -11,53 +11,17 @@ use model::{
     job::{document::StoredJob, domain::Route},
     util::{shared_map::SharedMap, text::hex},
 };
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::{
-    Definition, Edit, Failure, Release, ReleaseKind, ReleaseState, ReleasedJob, Source, Stack, StackKey,
-    dependencies, edits, has_same_image, variables_secret,
+    Definition, Edit, Failure, NewRelease, NewSecret, Release, ReleaseKind, ReleaseState, ReleasedJob,
+    Source, Stack, StackKey, dependencies, edits, has_same_image, variables_secret,
 };
 use crate::{
-    Answer, BackupStep, Command, Expect, JobRecord, Ledger, Origin, Sealed, StoredDocument, Submissions,
-    UpdateCause, UpdateState, answer::CHANGED, context::Context,
+    Answer, Command, Expect, JobRecord, Ledger, Origin, StoredDocument, Submissions, UpdateCause,
+    UpdateState, answer::CHANGED, context::Context,
 };
-
-/// What a submission of a whole stack brings along with its jobs. All of it is accepted, or none.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct NewRelease {
-    /// The name of the stack, to which all submitted jobs must belong.
-    pub stack: String,
-    /// The number of the latest release that the user has seen, or 0 if there was none. The submission is rejected
-    /// if there is a newer one.
-    pub read: Option<u64>,
-    pub kind: ReleaseKind,
-    pub message: Option<String>,
-    pub commit: Option<String>,
-    pub source: Option<Source>,
-    /// See [`Release::variables`].
-    pub variables: Option<u64>,
-    /// The edits that the submitted documents include.
-    pub edits: Vec<Edit>,
-    /// The secrets to set, which may include the stack's [`variables_secret`].
-    pub secrets: Vec<NewSecret>,
-    /// The jobs of the stack that are stopped once the rest is done. One that has a port or a domain of a submitted job stops at once.
-    pub removed: BTreeSet<String>,
-    /// The jobs of the stack that stop at once, because submitted jobs take over their volumes.
-    pub replaced: BTreeSet<String>,
-}
-
-/// A value for a secret of the stack's owner.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct NewSecret {
-    pub name: String,
-    pub sealed: Sealed,
-    /// The size of the value.
-    pub bytes: u64,
-}
 
 /// The jobs of the ledger.
 type Jobs = SharedMap<JobKey, Arc<JobRecord>>;
@@ -129,7 +93,6 @@ impl Ledger {
                 let _ =
                     self.begin_releases(at, Change { before, submitted: None, secrets: &BTreeSet::new() });
             }
-            Command::Backup(BackupStep::Restore(part)) if part.stacks.is_empty() => self.adopt_stacks(at.ms),
             _ => {}
         }
         if matches!(command, Command::Delete { .. } | Command::Volumes(_)) {

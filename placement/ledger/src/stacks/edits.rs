@@ -4,29 +4,13 @@
 use std::collections::BTreeSet;
 
 use model::job::document::memory_bytes;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::Edit;
 use crate::JobRecord;
 
 /// The bytes that are charged for an edit, excluding its value.
 const EDIT_BYTES: u64 = 256;
-
-/// A value in the document of a job that a user has changed.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct Edit {
-    /// The name of the job.
-    pub job: String,
-    /// The keys that lead to the value, such as `task`, `env` and `MODE`.
-    pub path: Vec<String>,
-    /// The new value, or null if the key was removed.
-    pub value: Value,
-    pub by: Option<String>,
-    /// The release that the edit has made.
-    pub release: u64,
-}
 
 impl Edit {
     /// Returns the edits that turn one document of a job into another.

@@ -26,6 +26,11 @@ impl Release {
         };
         sentences.extend(rollback.sentences(stack));
         sentences.extend(listed("secrets that keep their new values", &self.secrets));
+        if self.kind == ReleaseKind::Variables {
+            sentences.push(
+                "the new variables stay stored for the next release; `covey env set` changes them".into(),
+            );
+        }
         sentences
     }
 

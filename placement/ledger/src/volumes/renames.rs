@@ -56,7 +56,11 @@ impl Ledger {
         }
         let has_same_path = |old: &Job| {
             old.task.container.stack == container.stack
-                && old.task.container.stack_volumes().next().is_none()
+                && old
+                    .task
+                    .container
+                    .stack_volumes()
+                    .all(|name| container.stack_volumes().all(|own| own != name))
                 && !staying_paths(old).is_disjoint(&paths)
         };
         let predecessor = self.volumes.of_owner(&key.owner).map(|(from, _)| from).find(|from| {

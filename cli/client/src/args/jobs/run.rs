@@ -9,7 +9,7 @@ use clap::Args;
 
 use self::image::ImageOptions;
 use super::wait_options::WaitOptions;
-use crate::{args::number, input::compose_file::stored::OnChanges, jobfile::DocumentOverride};
+use crate::{args::number, jobfile::DocumentOverride};
 
 /// Create or update a job from a file, or run a command once in an image
 ///
@@ -107,6 +107,14 @@ pub(crate) struct Run {
     pub(crate) image: ImageOptions,
     #[command(flatten)]
     pub(crate) compose: super::stack::ComposeOptions,
+}
+
+/// What to do with the changes that were made outside of the user's files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnChanges {
+    Ask,
+    Overwrite,
+    Keep,
 }
 
 impl Run {

@@ -3,10 +3,11 @@
 use serde_json::{Map, Value, json};
 
 use crate::{
+    args::jobs::run::OnChanges,
     args::{self, values::names::is_configuration},
     failure::Failure,
     input::{
-        compose_file::{self, Purpose, Request, stored::OnChanges},
+        compose_file::{self, Purpose, Request},
         configuration::{self, evaluate, explain},
     },
     jobfile,

@@ -105,7 +105,7 @@ pub(crate) async fn check_cell(documents: &[Value], session: &Session) -> Result
 }
 
 /// Stops the jobs whose data a renamed service takes over. They must stop first, because they may also hold
-/// its ports. The release does that, unless a separate call has to hand the data over.
+/// its ports. If the cell records releases, the release does that.
 async fn replace_predecessors(
     converted: &Converted,
     mut release: Option<&mut ReleaseInputs>,
@@ -120,14 +120,9 @@ async fn replace_predecessors(
                 let hint = format!("add --prune, which stops {name}; its data is kept");
                 return Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)));
             }
-            match release.as_deref_mut() {
-                Some(release) if !has_only_paths => {
-                    release.replaced.insert(name.clone());
-                    continue;
-                }
-                // Stopping the job makes a release of its own.
-                Some(release) => release.read = release.read.map(|read| read + 1),
-                None => {}
+            if let Some(release) = release.as_deref_mut() {
+                release.replaced.insert(name.clone());
+                continue;
             }
             session.ask(calls::Stop { job: job.clone(), index: None, prune: true }).await?;
             say!("stopped {}", printable(name));

@@ -18,12 +18,13 @@ use super::{
     targets::{Resolved, resolve},
 };
 use crate::{
+    args::jobs::run::OnChanges,
     args::jobs::{stack::ComposeOptions, update::Diff},
     context::remembered_owner,
     document,
     failure::Failure,
     input::{
-        compose_file::{self, Request, stored::OnChanges},
+        compose_file::{self, Request},
         configuration,
     },
     output,

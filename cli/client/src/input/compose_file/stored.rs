@@ -31,6 +31,7 @@ use super::{
     record::{Folders, Recorder, Recording},
 };
 use crate::{
+    args::jobs::run::OnChanges,
     failure::Failure,
     jobfile::{self, JobFile},
     output::{self, current_user, printable},
@@ -42,14 +43,6 @@ const MACHINE_VARIABLES: [&str; 9] =
     ["HOME", "USER", "LOGNAME", "UID", "GID", "HOSTNAME", "PATH", "SHELL", "TMPDIR"];
 /// The limit on the mounted files in a source. The jobs contain them too, and both must fit into one request.
 const MAX_MOUNT_BYTES: usize = 512 << 10;
-
-/// What to do with the changes that were made outside of the user's files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OnChanges {
-    Ask,
-    Overwrite,
-    Keep,
-}
 
 /// Converts the same files several times, as more becomes known.
 pub(super) struct Converter<'a> {

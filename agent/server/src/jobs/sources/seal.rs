@@ -6,13 +6,13 @@ use agent_member::secrets;
 use api::calls::ReleaseInputs;
 use ledger::{
     Ledger,
-    stacks::{NewRelease, NewSecret, StackKey, VARIABLES_SUFFIX, variables_secret},
+    stacks::{NewRelease, NewSecret, StackKey, variables_secret},
 };
 use model::{error::Refusal, ids::JobKey};
 
 use super::{check_change, history::History};
 use crate::{
-    access::secrets::{check_new_value, record_secret_change},
+    jobs::secrets::{check_new_value, record_secret_change},
     request::context::Context,
 };
 
@@ -28,10 +28,6 @@ pub(crate) fn new_release(
     let ledger = cx.ledger();
     let mut sealed = Vec::new();
     for (name, value) in &inputs.secrets {
-        if name.ends_with(VARIABLES_SUFFIX) {
-            let message = format!("the name of the secret {name} is reserved for the stack's variables");
-            return Err(Refusal::invalid(message).with_hint("rename the secret"));
-        }
         let value =
             value.decode().ok_or_else(|| Refusal::invalid(format!("the secret {name} is not base64")))?;
         check_new_value(&ledger, &key.sibling(name), &value)?;

@@ -250,6 +250,13 @@ impl<'a> Draft<'a> {
                 ));
             }
         }
+        for (old, new) in self.ledger.renames_with_new_images(&self.key, &self.stack, &self.base) {
+            self.notes.push(format!(
+                "{new} does not return to {old}, because its new image may have converted the data; `covey rollback {} {}` goes back anyway",
+                self.key, self.base.number
+            ));
+            self.spared.extend([old, new]);
+        }
     }
 
     /// Asks the placer for the base's variables, because this node may not have the key.

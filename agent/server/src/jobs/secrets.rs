@@ -41,7 +41,13 @@ impl ChangeHandler for calls::SetSecret {
 
 /// Rejects a value that the jobs and routes which use the secret could not work with.
 pub(crate) fn check_new_value(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(), Refusal> {
-    crate::jobs::route_secrets::check_new_certificate(ledger, key, value)?;
+    if key.name.ends_with(VARIABLES_SUFFIX) {
+        let message = format!("the name of the secret {} is reserved for the variables of a stack", key.name);
+        return Err(
+            Refusal::invalid(message).with_hint("choose another name; `covey env set` sets a variable")
+        );
+    }
+    super::route_secrets::check_new_certificate(ledger, key, value)?;
     admission::check_new_secret(ledger, key, value)?;
     check_variables(ledger, key, value)
 }
