@@ -194,7 +194,9 @@ pub(crate) enum Verb {
     /// Manage the updates, schedules and files of jobs
     #[command(subcommand, after_help = "Examples:\n  covey job history web\n  covey job render compose.yaml")]
     Job(nouns::Job),
-    /// Show stacks and their releases; everyday commands such as `covey stop` and `covey rm` accept their names
+    /// Show stacks and their releases
+    ///
+    /// Everyday commands such as `covey stop` and `covey rm` also accept the name of a stack.
     #[command(subcommand, after_help = "Example: covey stack ls")]
     Stack(jobs::stack::Stack),
     /// List and change the variables that the cell keeps for a stack

@@ -296,10 +296,11 @@ fn a_version_that_publishes_a_closed_port_is_rolled_back() {
     let said = run("15480:80", "5s");
     assert!(said.contains("rolled back"), "{said}");
     assert!(get(&json!({"address": "127.0.0.1", "ports": {"http": 15480}}), "/").starts_with("HTTP/1.1 200"));
-    // The old version never published this port.
+    // The old release never published this port, and its own port returns with it.
     run("15481:81", "5s");
     let said = text(&node.covey(&["why"]));
-    assert!(said.contains("port 15481 does not answer"), "{said}");
+    assert!(said.contains("release 3 of shop was rolled back"), "{said}");
+    assert!(get(&json!({"address": "127.0.0.1", "ports": {"http": 15480}}), "/").starts_with("HTTP/1.1 200"));
     for part in ["shop", "web"] {
         assert!(text(&node.covey(&["job", part])).contains("did you mean shop-web?"));
     }

@@ -210,7 +210,11 @@ proptest! {
                     });
                     prop_assert!(lost.is_none(), "a success is final");
                 } else {
-                    prop_assert_eq!((record.uid.index, record.version.number), (*index, 1));
+                    // A job that runs again continues its numbers, once the cell records releases.
+                    let earlier = before.jobs.get(key).filter(|_| ledger.has_releases());
+                    let numbers = earlier.map_or(1..=1, |old| old.version.number..=old.version.number + 1);
+                    prop_assert_eq!(record.uid.index, *index);
+                    prop_assert!(numbers.contains(&record.version.number));
                     prop_assert!(before.jobs.get(key).is_none_or(|old| old.is_ended()));
                 }
             }
