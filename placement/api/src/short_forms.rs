@@ -57,6 +57,7 @@ pub const RENAMED: &[(&str, &str)] = &[
     ("job stack", "stack"),
     ("task show", "show"),
     ("user quota capacity", "user quota ls"),
+    ("volume store ls", "volume store"),
     ("volume store rm", "volume store --forget"),
     ("volume store set", "volume store"),
     ("volume store show", "volume store"),

@@ -314,6 +314,9 @@ impl std::str::FromStr for Setting {
                 .parse()
                 .map(Setting::Range)
                 .map_err(|_| format!("range is a network such as 10.61.0.0/16, not `{value}`")),
+            "recover-after" => {
+                Err("recover-after was removed: only `covey cell recover` recovers a cell".to_owned())
+            }
             other => Err(format!(
                 "unknown setting `{other}`; the settings are: lost-after, range, trusted-proxies, logs, \
                  logs-headers, acme, acme-ca, proxy-image, brake-nodes, brake-rate, rebalance-after"

@@ -11,6 +11,9 @@ use super::nouns::{Job, Task};
 /// The global options that are followed by a value.
 const OPTIONS_WITH_VALUE: [&str; 4] = ["--socket", "--node", "--context", "-c"];
 
+/// Old names that fail without an argument. Their new commands would show the setting instead, and report success.
+const NEED_AN_ARGUMENT: [&str; 2] = ["cell context use", "volume store set"];
+
 /// Expands the short forms in a command line that starts with the program's name.
 pub(crate) fn expand(line: impl IntoIterator<Item = impl Into<OsString>>) -> Vec<OsString> {
     let mut line: Vec<OsString> = line.into_iter().map(Into::into).collect();
@@ -41,9 +44,16 @@ pub(super) fn expand_verb(line: &mut Vec<OsString>) {
                 line.remove(*position);
             }
             line.splice(at..at, new.split(' ').map(OsString::from));
+            if NEED_AN_ARGUMENT.contains(old) && typed.len() == positions.len() && !asks_for_help(line) {
+                line.push(OsString::new());
+            }
             return;
         }
     }
+}
+
+fn asks_for_help(line: &[OsString]) -> bool {
+    line.iter().any(|arg| arg == "help" || arg == "--help" || arg == "-h")
 }
 
 /// Inserts the `show` that `covey cell`, `covey job web` and `covey task web/0` leave out.
@@ -51,8 +61,8 @@ fn insert_show(line: &mut Vec<OsString>) {
     let positions = word_positions(line);
     let words: Vec<&str> = positions.iter().map(|at| line[*at].to_str().unwrap_or_default()).collect();
     let is_left_out = match words[..] {
-        ["cell"] => !line.iter().any(|arg| arg == "--help" || arg == "-h"),
-        [_, "help"] => false,
+        ["cell"] => !asks_for_help(line),
+        [_, "help"] | ["job", "compose"] => false,
         [noun, verb] if new_name(&format!("{noun} {verb}")).is_some() => false,
         ["job", name] => !Job::has_subcommand(name),
         ["task", name] => !Task::has_subcommand(name),
@@ -107,6 +117,7 @@ mod tests {
             ("covey job --json ls --all", "covey ps --json --all"),
             ("covey help job rm", "covey help rm"),
             ("covey context use lab", "covey cell context lab"),
+            ("covey context use", "covey cell context "),
             ("covey volume store rm --wait", "covey volume store --forget --wait"),
             ("covey cell --json", "covey cell show --json"),
             ("covey stack rm ann/shop --volumes", "covey rm stack:ann/shop --volumes"),

@@ -44,6 +44,29 @@ const USUAL_VERBS: &[(&[&str], &str)] = &[
     (&["whoami", "logout"], "cell context --help"),
 ];
 
+/// The commands and options that 2.1 has removed, with what to do instead.
+const REMOVED: &[(&[&str], &str)] = &[
+    (&["report simulate"], "this is now 'covey-lab simulate', with the same options"),
+    (
+        &["cell recover adopt", "cell recover drop"],
+        "a node that returns now saves the changes that the cell lacks in a file; see \"Review changes from nodes that return\" in docs/recovery.md",
+    ),
+    (&["exec --each"], "run 'covey exec' for each task that 'covey task ls JOB' lists"),
+    (
+        &["image prune --older-than"],
+        "'covey image prune' removes all unused images, and 'covey image rm' a single one",
+    ),
+    (
+        &["report export --reservations"],
+        "the table 'usage' has the reservations: 'covey report export usage'",
+    ),
+    (
+        &["report top --sort", "report top --interval"],
+        "'covey report sql' can sort the table 'usage' in any way",
+    ),
+    (&["report whatif --count"], "try '--set count=N'"),
+];
+
 /// Commands that take no name, with the commands to suggest if someone gives one.
 const NAMED: &[(&[&str], &str)] = &[
     (&["node", "node ls"], "'covey node show NAME'"),
@@ -73,6 +96,11 @@ pub(crate) fn improve(mut error: clap::Error, line: &[OsString]) -> clap::Error 
     // clap suggests `-- -x` for every unknown option, but that only helps in the command for a container.
     if !words.iter().take(2).any(|word| TAKE_COMMANDS.contains(word)) {
         remove_double_dash_tip(&mut error);
+    }
+    let mut paths = (1..=words.len()).map(|length| [&words[..length], &[wrong.as_str()]].concat());
+    if let Some(tip) = paths.find_map(|path| look_up(REMOVED, &path)) {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        return error;
     }
     let Some(at) = words.iter().position(|word| *word == wrong) else { return error };
     let mut close = close_verbs(&words[..at], &wrong);
@@ -150,6 +178,12 @@ mod tests {
     fn habits_from_other_tools_get_only_tips_that_help() {
         assert!(message("covey delete web").contains("covey rm NAME"));
         assert!(!message("covey scale web --replicas 2").contains("as a value"));
+    }
+
+    #[test]
+    fn a_removed_command_or_option_names_its_replacement() {
+        assert!(message("covey report simulate placement").contains("covey-lab simulate"));
+        assert!(message("covey whatif run web.toml --count 3").contains("--set count=N"));
     }
 
     #[test]

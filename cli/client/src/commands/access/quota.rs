@@ -81,7 +81,7 @@ fn parse_named_quotas(words: &[String]) -> Result<NewBounds, Failure> {
         let Some(name) = QuotaName::find(name) else {
             let names = joined(QuotaName::ALL.iter().map(ToString::to_string), ", ");
             return Err(Failure::Arguments(format!(
-                "`{word}` needs a band before it, such as production; the quotas without a band are {names}"
+                "`{name}` is not one of the quotas {names}; a resource needs a band before it, such as production"
             )));
         };
         let limit = if name.is_size() {

@@ -21,7 +21,11 @@ pub(crate) async fn render(args: args::Render, session: &Session) -> Result<(), 
     }
     let file = match args.files.as_slice() {
         [file] if is_configuration(file) => file,
-        _ => return Err(Failure::Arguments("name Compose files (FILE.yaml), or one FILE.star".into())),
+        _ => {
+            let message =
+                "name Compose files (FILE.yaml), or one FILE.star; `covey diff FILE` checks a job file";
+            return Err(Failure::Arguments(message.into()));
+        }
     };
     if args.compose.is_set() {
         return Err(Failure::Arguments("--stack, --profile and --env-file need a Compose file".into()));

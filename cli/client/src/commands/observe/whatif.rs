@@ -74,7 +74,11 @@ fn check_options(args: &WhatIf) -> Result<(), Failure> {
     } else if describes_jobs && !matches!(args.change, Some(Change::Run | Change::More)) {
         "--set, --allow-read and --owner need `run` or `more`"
     } else if args.targets.is_empty() && !matches!(args.change, None | Some(Change::Add)) {
-        "name the nodes, the files or the job that the change applies to"
+        match args.change {
+            Some(Change::Run) => "name the files to run",
+            Some(Change::More) => "name the job or the file to add tasks of",
+            _ => "name the nodes that the change applies to",
+        }
     } else {
         return Ok(());
     };

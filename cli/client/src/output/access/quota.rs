@@ -50,7 +50,10 @@ pub(crate) fn quotas_of_owner(owner: &str, all: &Single<Quotas>, measured: &[Nod
 pub(crate) fn custom_quotas(owner: &Bounds) -> String {
     let rows = custom_rows(owner);
     if rows.is_empty() {
-        return format!("{} has the default quotas, apart from those of bands", text(&owner.owner));
+        return format!(
+            "{} is back to the default quotas; quotas for bands are unchanged",
+            text(&owner.owner)
+        );
     }
     table(&rows)
 }
@@ -89,6 +92,9 @@ fn named_row(owner: &Bounds, name: QuotaName, measured: &[NodeLimit]) -> Option<
     let used = fullest.map(|node| node.used).or(name.in_share(owner.used));
     let amount = |value: u64| if name.is_size() { format_amount(DISK, value) } else { value.to_string() };
     let note = match (custom, fullest) {
+        (Some(set), Some(node)) if set > node.limit => {
+            Some(format!("all that {} has; set to {}", node.node, amount(set)))
+        }
         (Some(_), Some(node)) => Some(format!("on {}", node.node)),
         (None, Some(node)) => Some(format!("default, on {}", node.node)),
         (Some(_), None) => None,
