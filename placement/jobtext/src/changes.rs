@@ -79,6 +79,9 @@ pub fn keep_edits(edits: &[Edit], documents: &mut [Value], keep_contested: bool)
 
 /// Describes an edit without its value, which may be a password.
 pub fn describe_edit(edit: &Edit) -> String {
+    if edit.is_kept_image() {
+        return format!("the new image of {}, which may have converted its data", edit.job);
+    }
     let by = edit.by.as_deref().unwrap_or("covey");
     format!("{} of {}, which {by} changed in release {}", edit.path.join("."), edit.job, edit.release)
 }

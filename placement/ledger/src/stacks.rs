@@ -96,6 +96,9 @@ pub struct Release {
     pub changed: BTreeSet<String>,
     /// The jobs that are stopped once the rest is done.
     pub removed: BTreeSet<String>,
+    /// The jobs that left the stack when the release began.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub left: BTreeSet<String>,
     /// The secrets that got new values. No rollback restores them.
     pub secrets: BTreeSet<String>,
     pub failure: Option<Failure>,
@@ -319,6 +322,19 @@ impl Ledger {
         let has_new_image = !has_same_image(&ready_job, &ready.images, &target_job, images);
         (ready.version > target && has_new_image && self.is_data_service(job, &ready_job))
             .then_some(ready.version)
+    }
+
+    /// Whether a job has stayed on a newer image than it had in `release`, because of its data (PROTOCOL no-downgrade).
+    pub fn keeps_newer_image(&self, job: &JobKey, stack: &Stack, release: &Release) -> bool {
+        let Some(released) = release.jobs.get(&job.name) else { return false };
+        let Some(old) = stack.definition(release, &job.name) else { return false };
+        self.version_to_keep(job, released.version, &old.document, &old.images).is_some()
+    }
+
+    /// Whether a job belongs to a stack whose failures are all over, because a later release is done.
+    pub fn has_outlived_failures(&self, job: &JobKey) -> bool {
+        let stack = self.stack_of(job).and_then(|stack| self.stacks.get(&stack));
+        stack.is_some_and(|stack| stack.failed_release().is_none())
     }
 
     /// Whether a version of a job keeps data with a program that is not the user's own code. That code is an image that the stack

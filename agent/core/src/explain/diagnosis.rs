@@ -81,6 +81,7 @@ pub fn diagnose(
         }
     }
     if diagnoses.is_empty()
+        && !cell.ledger.has_outlived_failures(job)
         && let Some(evidence) = case.of_update()
         && let Some((row, why)) = rows.iter().zip(whys).find(|(row, _)| row.key.index == evidence.index)
     {

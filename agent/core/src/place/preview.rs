@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::documents::diff::JobDiff;
-use ledger::{Answer, Command, Entry, JobRecord, Ledger, Submission};
+use ledger::{Answer, Command, Entry, JobRecord, Ledger, Submission, Submissions};
 use model::{
     error::Refusal,
     ids::JobKey,
@@ -39,7 +39,9 @@ pub fn preview_jobs(
 ) -> Result<impl Iterator<Item = Result<JobDiff, Refusal>>, Refusal> {
     let names: Vec<JobKey> = jobs.iter().map(|new| new.job.clone()).collect();
     let mut ledger = cell.ledger.clone();
-    let command = Command::submit_all(jobs);
+    // A release that was rolled back can still be compared.
+    let again = names.iter().any(|job| ledger.stack_of(job).is_some());
+    let command = Command::Submit(Submissions { jobs, again, ..Submissions::default() });
     let entry = Entry::new(None, cell.view.wall_ms, command);
     if let Answer::Refused(refusal) =
         ledger.apply_parsed(ledger.applied + 1, &entry, &|json| cell.parsed_job(json))

@@ -13,7 +13,7 @@ use api::{
     },
 };
 use host::clock;
-use ledger::{Command, Ledger, SecretKey, stacks::VARIABLES_SUFFIX};
+use ledger::{Command, Ledger, Role, SecretKey, stacks::VARIABLES_SUFFIX};
 use model::error::{ErrorCode, Refusal};
 use tokio::task::spawn_blocking;
 
@@ -30,6 +30,10 @@ impl ChangeHandler for calls::SetSecret {
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let key = cx.key(&self.secret);
         let value = self.value.decode().ok_or_else(|| invalid("the value is not base64"))?;
+        // An admin restores the variables of stacks with the other secrets of a snapshot.
+        if cx.ledger().role(&cx.stamp.principal) != Some(Role::Admin) {
+            check_not_reserved(&key)?;
+        }
         check_new_value(&cx.ledger(), &key, &value)?;
         // Propose the change even if the value looks unchanged here, because this node may no longer be the
         // placer.
@@ -39,14 +43,19 @@ impl ChangeHandler for calls::SetSecret {
     }
 }
 
-/// Rejects a value that the jobs and routes which use the secret could not work with.
-pub(crate) fn check_new_value(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(), Refusal> {
+/// Rejects the name of the secret that holds a stack's variables.
+pub(crate) fn check_not_reserved(key: &SecretKey) -> Result<(), Refusal> {
     if key.name.ends_with(VARIABLES_SUFFIX) {
         let message = format!("the name of the secret {} is reserved for the variables of a stack", key.name);
         return Err(
             Refusal::invalid(message).with_hint("choose another name; `covey env set` sets a variable")
         );
     }
+    Ok(())
+}
+
+/// Rejects a value that the jobs and routes which use the secret could not work with.
+pub(crate) fn check_new_value(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(), Refusal> {
     super::route_secrets::check_new_certificate(ledger, key, value)?;
     admission::check_new_secret(ledger, key, value)?;
     check_variables(ledger, key, value)

@@ -90,7 +90,7 @@ impl ReadHandler for calls::ShowSource {
             Ok(StackSource {
                 read: number_of_latest(&stack),
                 files: recorded.unwrap_or_default().source_files(),
-                edits: current.map(|release| release.edits.clone()).unwrap_or_default(),
+                edits: current.map(|release| ledger.edits_since(&key, &stack, release)).unwrap_or_default(),
                 user: principal.name().to_owned(),
                 other_owners: other_owners(ledger, &principal, &key),
                 has_releases: ledger.has_releases(),
@@ -155,9 +155,13 @@ impl ChangeHandler for calls::ChangeStack {
         let command =
             secrets::change(cx.cell, cx.identity, variables_secret(&key), &history.encode()?, true)?;
         cx.propose(command).await?;
-        let why =
-            if current.is_some_and(|it| it.source.is_some()) { "is stopped" } else { "has no source yet" };
-        let note = format!("{key} {why}, so the change is only stored; the next `covey up` applies it");
+        let why = match current {
+            Some(release) if release.source.is_some() => format!("{key} is stopped"),
+            Some(_) => format!("the cell has no Compose file of {key}"),
+            None => format!("there is no stack {key}"),
+        };
+        let note =
+            format!("{why}, so the change is only stored, for the next `covey up` of its Compose file");
         Ok(SubmittedAll { notes: vec![note], ..SubmittedAll::default() })
     }
 

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, io::Write as _};
 
 use api::{
     JobName, Secret, calls,
-    documents::{change::SubmittedAll, sources::StackSource},
+    documents::{
+        change::SubmittedAll,
+        sources::{StackSource, StackVariables},
+    },
 };
 use model::error::ErrorCode;
 
@@ -30,7 +33,14 @@ pub(crate) async fn env(verb: Env, session: &Session) -> Result<(), Failure> {
                 release: None,
                 show_env: show_values,
             };
-            session.show(call, output::sources::variables).await
+            let stack = call.stack.clone();
+            let response = session.ask(call).await?;
+            let list: StackVariables = document::read(&response)?;
+            if list.items.is_empty() {
+                // Fails if the stack does not exist.
+                session.ask(calls::ListReleases { stack }).await?;
+            }
+            session.out.print(&response, output::sources::variables)
         }
         Env::Set { values, change } => {
             let mut set = BTreeMap::new();

@@ -272,6 +272,17 @@ services:
     done(ann.command(&["rollback", "shop", "1"]));
     assert!(values().contains("rotated"));
     assert_eq!(done(ann.command(&["stack", "source", "shop"])).trim(), file.trim());
+
+    let password = write(node.dir.path(), "password", "correct horse");
+    let snapshot = node.dir.path().join("cell.json").display().to_string();
+    let output = node.covey(&["cell", "snapshot", "save", &snapshot, "--password-file", &password]);
+    assert!(output.status.success(), "{}", text(&output));
+    done(ann.command(&["rm", "--force", "shop"]));
+    assert!(!ann.command(&["env", "ls", "--stack", "shop"]).output().unwrap().status.success());
+    let output =
+        node.covey(&["cell", "snapshot", "restore", &snapshot, "--password-file", &password, "--yes"]);
+    assert!(output.status.success(), "{}", text(&output));
+    assert!(values().contains("rotated"));
 }
 
 #[testing::needs(root, tools)]

@@ -91,9 +91,10 @@ calls! {
         route: Change,
         verb: Verb::new("env set", Need::Change, Audited::AtEnd),
         action: |call, action| {
-            // A mistyped name may contain a value, so the audit log only gets the numbers.
-            let changed = call.set.len() + call.remove.len();
-            action.on_owned(&call.stack).with(format_args!("variables={changed} files={}", call.files.len()))
+            // A mistyped name may contain a value.
+            let removed = call.remove.iter().filter_map(|name| name.split('=').next());
+            let action = action.on_owned(&call.stack).each("set=", call.set.keys());
+            action.each("removed=", removed).each("file=", call.files.keys())
         },
         uses_sealed_values: true,
     }

@@ -271,7 +271,7 @@ impl Ledger {
             at_ms: at.ms,
             secrets: change.secrets.clone(),
             jobs,
-            ..Ledger::describe_inputs(&mut stack, change)
+            ..self.describe_inputs(key, &mut stack, change)
         };
         if let Some(submitted) = change.submitted.filter(|new| !new.again && change.secrets.is_empty())
             && !submitted.is_start()
@@ -294,6 +294,8 @@ impl Ledger {
         release.removed.retain(|name| release.jobs.contains_key(name));
         changed.retain(|name| release.jobs.contains_key(name) && !release.removed.contains(name));
         release.changed = changed.clone();
+        let earlier = stack.current().into_iter().flat_map(|current| current.jobs.keys());
+        release.left = earlier.filter(|name| !release.jobs.contains_key(*name)).cloned().collect();
         let kind = release.kind;
         stack.push(release);
         self.stacks.insert(key.clone(), Arc::new(stack));
@@ -309,7 +311,7 @@ impl Ledger {
 
     /// Returns a release with its source, its variables and the rest of what it is made from. A change of single jobs keeps
     /// those of the current release.
-    fn describe_inputs(stack: &mut Stack, change: Change<'_>) -> Release {
+    fn describe_inputs(&self, key: &StackKey, stack: &mut Stack, change: Change<'_>) -> Release {
         let Some(new) = change.submitted.and_then(|new| new.release.as_deref()) else {
             let Some(current) = stack.current() else { return Release::default() };
             let is_deploy = change.submitted.is_some() && current.source.is_none();
@@ -318,7 +320,7 @@ impl Ledger {
                 commit: current.commit.clone(),
                 source: current.source.clone(),
                 variables: current.variables,
-                edits: current.edits.clone(),
+                edits: self.edits_since(key, stack, current),
                 ..Release::default()
             };
         };

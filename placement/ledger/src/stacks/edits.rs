@@ -6,13 +6,36 @@ use std::collections::BTreeSet;
 use model::job::document::memory_bytes;
 use serde_json::Value;
 
-use super::Edit;
-use crate::JobRecord;
+use super::{Edit, Release, Stack, StackKey};
+use crate::{JobRecord, Ledger};
 
 /// The bytes that are charged for an edit, excluding its value.
 const EDIT_BYTES: u64 = 256;
 
+const IMAGE_PATH: [&str; 2] = ["task", "image"];
+
+impl Ledger {
+    /// Returns how the jobs differ from the source of `release`: by its edits, and by the images that a rollback has kept. A later
+    /// release from that source must not undo either without asking (PROTOCOL no-downgrade).
+    pub fn edits_since(&self, key: &StackKey, stack: &Stack, release: &Release) -> Vec<Edit> {
+        let mut edits = release.edits.clone();
+        for (job, record) in self.members(key).filter(|(job, _)| self.keeps_newer_image(job, stack, release))
+        {
+            let path = IMAGE_PATH.map(String::from).to_vec();
+            edits.retain(|edit| edit.job != job.name || edit.path != path);
+            let value = record.document["task"]["image"].clone();
+            edits.push(Edit { job: job.name.clone(), path, value, ..Edit::default() });
+        }
+        edits
+    }
+}
+
 impl Edit {
+    /// Whether this is an image that a rollback has kept, and not the change of a user.
+    pub fn is_kept_image(&self) -> bool {
+        self.by.is_none() && self.path == IMAGE_PATH
+    }
+
     /// Returns the edits that turn one document of a job into another.
     pub fn between(job: &str, old: &Value, new: &Value) -> Vec<Edit> {
         let mut found = Vec::new();

@@ -69,8 +69,8 @@ impl Release {
         changed.extend(own_edits.map(|edit| edit.job.clone()));
         let parts = [
             kind,
-            listed("changed", &changed),
-            listed("removed", &self.removed),
+            listed(if self.number == 1 { "created" } else { "changed" }, &changed),
+            listed("removed", self.removed.union(&self.left)),
             listed("new secret values", &self.secrets),
         ];
         let parts: Vec<String> = parts.into_iter().flatten().collect();

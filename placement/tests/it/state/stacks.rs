@@ -387,6 +387,25 @@ fn a_database_that_was_ready_keeps_its_image_through_later_rollbacks() {
 }
 
 #[test]
+fn a_kept_image_counts_as_an_edit_until_the_files_are_deployed_again() {
+    let mut shop = Shop::running(with_database("pg:16", "code:1"));
+    shop.up(with_database("pg:17", "code:2"));
+    shop.pass("db");
+    shop.pass("migrate");
+    shop.fail("web");
+    shop.complete_rollback();
+    let kept = |shop: &Shop| -> Vec<Value> {
+        let edits = shop.ledger().edits_since(&stack_key(), shop.stack(), shop.stack().current().unwrap());
+        edits.into_iter().filter(|edit| edit.is_kept_image()).map(|edit| edit.value).collect()
+    };
+    assert_eq!(kept(&shop), ["pg:17"]);
+    shop.apply(Command::Scale { job: key("web"), count: 3, expect: Expect::Any }).unwrap();
+    assert_eq!(kept(&shop), ["pg:17"]);
+    shop.up(with_database("pg:17", "code:3"));
+    assert!(kept(&shop).is_empty());
+}
+
+#[test]
 fn a_database_that_fails_returns_only_if_it_was_never_ready() {
     for (was_ready, image) in [(false, "pg:16"), (true, "pg:17")] {
         let mut shop = Shop::running(with_database("pg:16", "code:1"));

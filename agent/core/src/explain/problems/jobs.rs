@@ -76,8 +76,9 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, ledger: &Ledger, now: Now
         found.fix(format!("covey job history {}", job.key), "lists the versions that it can roll back to");
         return vec![found.broken()];
     }
-    let is_reported = release.is_some() && record.open_update().is_none();
-    let update = job.update().filter(|_| !is_reported).or_else(|| job.not_replaced());
+    let is_left_to_stack =
+        (release.is_some() || ledger.has_outlived_failures(job.key)) && record.open_update().is_none();
+    let update = job.update().filter(|_| !is_left_to_stack).or_else(|| job.not_replaced());
     let update = job.lacks_published_port().or(update);
     let restarting = job.restarting();
     // A task that keeps restarting is not listed a second time for not being ready.

@@ -1,7 +1,7 @@
 //! Describes a job's update for users: its progress, what it is waiting for, and which tasks are down.
 
 use api::documents::job::{JobUpdate, Unavailable};
-use ledger::{Update, UpdateState};
+use ledger::{Update, UpdateState, stacks::dependencies};
 use model::{
     ids::JobKey,
     job::{Job, quantity::format_duration, update::Stage},
@@ -97,7 +97,8 @@ impl Active {
                 format!("version {to} was rolled back{}: {why}", after.unwrap_or_default())
             }
             (UpdateState::Queued, _) => {
-                format!("waits until {} is ready and has its new version", job.after.join(" and "))
+                let others = Vec::from_iter(dependencies(&wanted.record));
+                format!("waits until {} is ready and has its new version", others.join(" and "))
             }
             (UpdateState::Paused, _) => {
                 format!("paused: {progress}; `covey job resume {name}` resumes the update")

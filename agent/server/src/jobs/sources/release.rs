@@ -66,6 +66,7 @@ pub(super) async fn change(
     call: calls::ChangeStack,
 ) -> Result<Encoded<SubmittedAll>, Refusal> {
     let mut draft = Draft::new(cx, images, key, |stack| stack.current())?;
+    draft.inputs.edits = draft.ledger.edits_since(&draft.key, &draft.stack, &draft.base);
     let old_variables = draft.read_variables().await?.into_values();
     draft.inputs.variables = changed_variables(&call, old_variables.clone(), &draft.cx)?;
     draft.inputs.replaced_variables = call.set.keys().chain(&call.remove).cloned().collect();
@@ -96,6 +97,9 @@ pub(super) async fn change(
     if let Some(job) = new.jobs.iter().find(|job| job.build.is_some() && !is_built(job)) {
         return Err(needs_client(format!("the image of {} would have to be built again", job.name)));
     }
+    // A service that a user has removed comes back only with `covey up`.
+    let removed = old.jobs.iter().filter(|job| !draft.base.jobs.contains_key(&job.name));
+    draft.spared.extend(removed.map(|job| job.name.clone()));
     // An unchanged secret is left alone, because `covey secret set` may have replaced its value.
     for (name, value) in new.secrets.iter().filter(|(name, value)| old.secrets.get(*name) != Some(*value)) {
         draft.inputs.secrets.insert(name.clone(), Secret::encode(value));
@@ -177,7 +181,7 @@ struct Draft<'a> {
     /// The release from which the new one is made.
     base: Release,
     inputs: ReleaseInputs,
-    /// The digests of the base's images, and of the other images that were resolved so far.
+    /// The digests of the base's and the present images, and of the other images that were resolved so far.
     digests: BTreeMap<String, String>,
     /// The jobs that stay as they are.
     spared: BTreeSet<String>,
@@ -207,7 +211,8 @@ impl<'a> Draft<'a> {
             ..ReleaseInputs::default()
         };
         let definitions = base.jobs.keys().filter_map(|name| stack.definition(&base, name));
-        let digests = definitions.flat_map(|definition| definition.images.clone()).collect();
+        let present = ledger.members(&key).flat_map(|(_, record)| record.images.clone());
+        let digests = present.chain(definitions.flat_map(|definition| definition.images.clone())).collect();
         Ok(Draft {
             cx,
             images,
@@ -239,10 +244,9 @@ impl<'a> Draft<'a> {
 
     /// Leaves out the services whose new image may have converted their data (PROTOCOL no-downgrade).
     fn spare_data(&mut self) {
-        for (name, released) in &self.base.jobs {
-            let Some(old) = self.stack.definition(&self.base, name) else { continue };
-            let job = self.key.sibling(name);
-            if self.ledger.version_to_keep(&job, released.version, &old.document, &old.images).is_some() {
+        self.inputs.edits = self.ledger.edits_since(&self.key, &self.stack, &self.base);
+        for name in self.base.jobs.keys() {
+            if self.ledger.keeps_newer_image(&self.key.sibling(name), &self.stack, &self.base) {
                 self.spared.insert(name.clone());
                 self.notes.push(format!(
                     "{name} stays on its new image, which may have converted its data; `covey rollback {} {}` goes back anyway",

@@ -6,13 +6,13 @@ use agent_member::secrets;
 use api::calls::ReleaseInputs;
 use ledger::{
     Ledger,
-    stacks::{NewRelease, NewSecret, StackKey, variables_secret},
+    stacks::{NewRelease, NewSecret, ReleaseKind, StackKey, variables_secret},
 };
 use model::{error::Refusal, ids::JobKey};
 
 use super::{check_change, history::History};
 use crate::{
-    jobs::secrets::{check_new_value, record_secret_change},
+    jobs::secrets::{check_new_value, check_not_reserved, record_secret_change},
     request::context::Context,
 };
 
@@ -30,6 +30,7 @@ pub(crate) fn new_release(
     for (name, value) in &inputs.secrets {
         let value =
             value.decode().ok_or_else(|| Refusal::invalid(format!("the secret {name} is not base64")))?;
+        check_not_reserved(&key.sibling(name))?;
         check_new_value(&ledger, &key.sibling(name), &value)?;
         sealed.push(seal(cx, key.sibling(name), &value)?);
     }
@@ -80,10 +81,15 @@ pub(crate) fn with_earlier_digests(
 ) -> BTreeMap<String, String> {
     let earlier = inputs.and_then(|inputs| {
         let stack = ledger.stacks.get(&job.sibling(&inputs.stack))?;
-        stack.definition(stack.release(inputs.images_of?)?, &job.name)
+        let release = stack.release(inputs.images_of?)?;
+        let is_rollback = matches!(inputs.kind, ReleaseKind::Rollback { .. });
+        if !is_rollback && ledger.keeps_newer_image(job, stack, release) {
+            return Some(&ledger.jobs.get(job)?.images);
+        }
+        Some(&stack.definition(release, &job.name)?.images)
     });
     for (name, digest) in &mut digests {
-        if let Some(kept) = earlier.and_then(|definition| definition.images.get(name)) {
+        if let Some(kept) = earlier.and_then(|images| images.get(name)) {
             digest.clone_from(kept);
         }
     }

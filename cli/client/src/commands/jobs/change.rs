@@ -293,7 +293,9 @@ pub(crate) async fn start(args: Start, session: &Session) -> Result<(), Failure>
     let mut resolved = resolve(&args.targets, session).await?;
     for item in resolved.items.iter().filter(|item| stays_pruned(item)) {
         let name = printable(&item.target.to_string()).into_owned();
-        say!("note: {name} stays stopped, because it was pruned; `covey start {name}` starts it");
+        say!(
+            "note: {name} stays stopped, because it is no longer part of its stack or configuration; `covey start {name}` starts it"
+        );
     }
     resolved.items.retain(|item| !stays_pruned(item));
     // A migration that has completed does not run again with its stack.

@@ -205,8 +205,8 @@ impl<'a> Converter<'a> {
 
         self.keeps_edits = request.on_changes == OnChanges::Keep;
         if !changes.is_empty() {
-            let effect = if self.keeps_edits { "keeps" } else { "undoes" };
-            say!("this deployment {effect} changes that your files and environment do not have:");
+            let effect = if self.keeps_edits { "keeps" } else { "would overwrite" };
+            say!("this deployment {effect} the following, which your files and environment do not have:");
             changes.iter().for_each(|change| say!("  {}", printable(change)));
             if request.on_changes == OnChanges::Ask && purpose == Purpose::Run {
                 self.keeps_edits = ask_to_keep()?;

@@ -54,7 +54,7 @@ async fn roll_back_stack(
     let done = session.read(calls::RollBackStack { stack: stack.clone(), release }).await?;
     print_notes(&done.notes);
     if !done.jobs.iter().any(|job| job.changed) {
-        say!("note: no job of {} gets another definition", printable(&stack.to_string()));
+        say!("note: the jobs of {} already match that release", printable(&stack.to_string()));
     }
     for job in done.jobs.into_iter().filter(|job| job.changed) {
         let target =
