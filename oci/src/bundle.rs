@@ -532,6 +532,8 @@ pub enum BindKind {
     /// Like `Host`, but for files that the agent has written or unpacked. They can be executed even if their
     /// file system is mounted `noexec`.
     Files,
+    /// Like `Files`, but the ids on the disk are the container's ids. A volume that is filled from it keeps those owners.
+    OwnedFiles,
     /// A device. Its node is owned by the container's user.
     Device,
 }

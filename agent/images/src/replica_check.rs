@@ -12,7 +12,7 @@ use oci_image::reference::Reference;
 use tokio::{sync::mpsc, time::sleep};
 use wire::images::{ImageName, ImageRequest, ImageResponse};
 
-use crate::{Images, invalid, names::variants::pin_named, replicate::DESIRED_REPLICAS};
+use crate::{Images, invalid, names::variants::pin_named, replicate::desired_replicas};
 
 /// The names on other nodes, as of the last request.
 type NamesByNode = BTreeMap<NodeId, Vec<ImageName>>;
@@ -107,7 +107,7 @@ impl Images {
     }
 
     fn lacks_replicas(&self, known: &NamesByNode, name: &ImageName) -> bool {
-        self.replica_nodes(known, name).len() < DESIRED_REPLICAS.min(1 + self.other_nodes().len())
+        self.replica_nodes(known, name).len() < desired_replicas(name).min(1 + self.other_nodes().len())
     }
 
     /// Adds the missing replicas, if this node is the one with the lowest id.
@@ -119,7 +119,7 @@ impl Images {
         let mut failed = BTreeMap::new();
         // The progress is not shown.
         let (progress_sender, _) = mpsc::channel(1);
-        while holders.len() < DESIRED_REPLICAS
+        while holders.len() < desired_replicas(name)
             && let Some(node) = self.choose_replica_node(&name.digest, &holders, &failed)
         {
             match self.replicate_to(node, name, &progress_sender).await {

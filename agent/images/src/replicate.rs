@@ -6,7 +6,7 @@ use std::{
 };
 
 use api::documents::images::Image;
-use model::{error::Refusal, ids::NodeId, util::text::list};
+use model::{error::Refusal, ids::NodeId, image::folder, util::text::list};
 use oci_image::{content::Store, digest::Digest, reference::Reference};
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 use wire::{
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The number of nodes that keep a loaded image, if the cell has that many.
-pub(crate) const DESIRED_REPLICAS: usize = 3;
+const DESIRED_REPLICAS: usize = 3;
 /// A node that sends no progress for this time has failed. Normally it reports several times a second.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The label that names a node's rack. Replicas in one rack may be lost together.
@@ -31,6 +31,11 @@ const RACK_LABEL: &str = "rack";
 
 /// The progress of a replica: its node, the bytes done, and the total bytes.
 pub type ReplicaProgress = (NodeId, u64, u64);
+
+/// Returns how many nodes should keep an image. A folder that fills a volume is used once, so it needs no spare copies.
+pub(crate) fn desired_replicas(name: &ImageName) -> usize {
+    if folder::is_seed(&name.reference) { 1 } else { DESIRED_REPLICAS }
+}
 
 impl Images {
     /// Announces an image that was just loaded here to all other nodes, and replicates it to some of them.
@@ -52,7 +57,7 @@ impl Images {
         let mut failed = BTreeMap::new();
         let mut copying = JoinSet::new();
         loop {
-            while replicas.len() < DESIRED_REPLICAS
+            while replicas.len() < desired_replicas(&name)
                 && let Some(node) = self.choose_replica_node(&name.digest, &replicas, &failed)
             {
                 replicas.insert(node);
@@ -71,7 +76,7 @@ impl Images {
                 None => break,
             }
         }
-        let trouble = match replicas.len() < DESIRED_REPLICAS {
+        let trouble = match replicas.len() < desired_replicas(&name) {
             true => failed.iter().map(|(node, why)| format!("{}: {why}", self.node_name(*node))).collect(),
             false => Vec::new(),
         };

@@ -4,12 +4,12 @@ use std::{collections::BTreeSet, io::Write as _};
 
 use futures_util::{FutureExt, future::try_join_all};
 use host::clock;
-use ledger::{JobRecord, Ledger};
+use ledger::{JobRecord, Ledger, Role};
 use model::{
     ceilings::{CeilingUse, Ceilings, default_image_bytes},
     error::{ErrorCode, Refusal},
     ids::Principal,
-    image::Pinned,
+    image::{Pinned, folder},
 };
 use oci_image::{
     accounts::{Payer, Reservation},
@@ -236,8 +236,11 @@ const SHOWN_DIGITS: usize = 12;
 impl Images {
     /// Whether `reader` may see and use a stored name.
     pub fn is_visible_to(&self, reader: &Principal, name: &ImageName) -> bool {
-        let Some(user) = user_of(&name.reference) else { return true };
         let ledger = self.inner.cell.state();
+        if !may_name_upload(&ledger, reader, &name.reference) {
+            return false;
+        }
+        let Some(user) = user_of(&name.reference) else { return true };
         ledger.may_use_images_of(reader, &user) && !is_of_removed_user(&ledger, &user, name.set_ms)
     }
 
@@ -249,6 +252,9 @@ impl Images {
         let message = format!("`{}` has no access to an image {text} in this cell", reader.name());
         let hint = "pull or build the image yourself, or ask an admin to load it for all users";
         let Some(digest) = reference.digest() else {
+            if !may_name_upload(&self.inner.cell.state(), reader, text) {
+                return Err(Refusal::not_found(message, hint));
+            }
             if let Some(user) = user_of(text)
                 && let Ok((set_ms, _)) = self.look_up(&reference).await
                 && is_of_removed_user(&self.inner.cell.state(), &user, set_ms)
@@ -295,6 +301,14 @@ impl Images {
     pub fn public_text(&self, text: &str) -> String {
         if self.owner.is_some() { shorten_digests(text) } else { text.to_owned() }
     }
+}
+
+/// Whether `reader` may reach uploaded files by this name. An admin's uploads are not shared like their other images, and a
+/// token gets only those of its stack. Whoever may read a job can still use its files by their digest.
+fn may_name_upload(ledger: &Ledger, reader: &Principal, name: &str) -> bool {
+    let Some(upload) = folder::upload_name(name) else { return true };
+    ledger.role(reader) == Some(Role::Admin)
+        || user_of(name).is_some() && ledger.check_stack_image(reader, upload).is_ok()
 }
 
 /// Whether a name was set by an earlier user who was also called `user`.

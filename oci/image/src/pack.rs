@@ -32,6 +32,15 @@ pub fn normalize_path(path: &str) -> String {
     names.join("/")
 }
 
+/// Which owners and modes the files have in the image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Attributes {
+    /// All files belong to root, are world-readable, and are world-executable if their owner can execute them.
+    Readable,
+    /// The files keep their owners and modes.
+    Exact,
+}
+
 /// A file to pack.
 #[derive(Clone)]
 struct Entry {
@@ -45,19 +54,31 @@ struct Entry {
 /// Writes an image that contains `source` at the path `target` into the empty file `archive`, and returns the
 /// image's digest. The digest is stable as long as the files and their modification times are.
 ///
-/// In the image, all files are world-readable, and world-executable if their owner can execute them. Symbolic
-/// links below `source` are preserved.
+/// The files are [`Attributes::Readable`]. Symbolic links below `source` are preserved.
 ///
 /// # Errors
-/// Fails if a file cannot be read or written, if the source is too large, or if a source file is not
-/// world-readable.
-pub fn pack(source: &Path, target: &str, architecture: &str, mut archive: &File) -> io::Result<Digest> {
+/// Fails if a file cannot be read or written, or if the source is too large.
+pub fn pack(source: &Path, target: &str, architecture: &str, archive: &File) -> io::Result<Digest> {
+    pack_with(Attributes::Readable, source, target, architecture, archive)
+}
+
+/// Like [`pack`], with a choice of owners and modes.
+///
+/// # Errors
+/// See [`pack`].
+pub fn pack_with(
+    attributes: Attributes,
+    source: &Path,
+    target: &str,
+    architecture: &str,
+    mut archive: &File,
+) -> io::Result<Digest> {
     let entries = list(source, target)?;
     // Write the layer first, and fill in its header once its digest is known.
     archive.seek(SeekFrom::Start(HEADER_BYTES))?;
     let mut layer = Builder::new(Hashed(BufWriter::new(archive), Hasher::default()));
     for entry in &entries {
-        append(&mut layer, entry).map_err(with_path_context(&entry.path))?;
+        append(&mut layer, entry, attributes).map_err(with_path_context(&entry.path))?;
     }
     let Hashed(mut written, hasher) = layer.into_inner()?;
     written.flush()?;
@@ -101,10 +122,6 @@ fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
     let mut bytes = 0;
     while let Some(Entry { path, name, meta }) = all.get(done).cloned() {
         done += 1;
-        if mode(&meta) & 0o004 == 0 {
-            let why = "only its owner or group may read it, and the files in an image are readable by all";
-            return Err(with_path_context(&path)(io::Error::other(why)));
-        }
         bytes += if meta.is_file() { meta.len() } else { 0 };
         if meta.is_dir() {
             let inside = fs::read_dir(&path).and_then(|inside| inside.take(MAX_FILES).collect());
@@ -125,14 +142,22 @@ fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
     Ok(all)
 }
 
-fn append(layer: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
+fn append(layer: &mut Builder<impl Write>, entry: &Entry, attributes: Attributes) -> io::Result<()> {
     let Entry { path, name, meta } = entry;
     let mut header = match meta {
         _ if meta.is_dir() => header(EntryType::Directory, 0),
         _ if meta.is_symlink() => header(EntryType::Symlink, 0),
         _ => header(EntryType::Regular, meta.len()),
     };
-    if meta.is_dir() || mode(meta) & 0o100 != 0 {
+    if attributes == Attributes::Exact {
+        header.set_mode(mode(meta) & 0o7777);
+        #[cfg(unix)]
+        {
+            use std::os::unix::fs::MetadataExt as _;
+            header.set_uid(meta.uid().into());
+            header.set_gid(meta.gid().into());
+        }
+    } else if meta.is_dir() || mode(meta) & 0o100 != 0 {
         header.set_mode(0o755);
     }
     if meta.is_symlink() {

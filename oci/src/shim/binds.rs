@@ -83,8 +83,12 @@ impl Binds<'_> {
             match found {
                 BindSource::Volume => {
                     let from = Path::new(FILL).join(bind.source.file_name().unwrap_or_default());
-                    let seed = self.0.iter().position(|(other, _)| other.target == from).map(bind_source);
-                    volume::fill(container_root, bind, owner, seed.as_deref())?;
+                    let seed =
+                        self.0.iter().position(|(other, _)| other.target == from).map(|at| volume::Seed {
+                            path: bind_source(at),
+                            keeps_owners: self.0[at].0.kind == BindKind::OwnedFiles,
+                        });
+                    volume::fill(container_root, bind, owner, seed.as_ref())?;
                     attach_volume(bind, owner, &target).step(describe_step(bind))?;
                 }
                 BindSource::Host { part, directory } => {
@@ -131,7 +135,7 @@ fn describe_step(bind: &Bind) -> String {
         }
         BindKind::Host | BindKind::HostWritable => format!("mount {} of the host", bind.source.display()),
         BindKind::Nfs(_) => format!("mount the NFS share {}", bind.source.display()),
-        BindKind::Files => format!("mount {} of the job", bind.target.display()),
+        BindKind::Files | BindKind::OwnedFiles => format!("mount {} of the job", bind.target.display()),
         BindKind::Device => format!("create the device {}", bind.source.display()),
     }
 }
@@ -156,6 +160,11 @@ fn find(bind: &Bind, idmap: Option<IdMap>) -> Result<BindSource, Failure> {
         _ => failed(describe_step(bind), e, ""),
     };
     let meta = fs::metadata(&bind.source).map_err(missing)?;
+    if bind.kind == BindKind::OwnedFiles {
+        let part = DetachedMount::owned(&bind.source, idmap.as_ref()).step(describe_step(bind))?;
+        let part = part.make_read_only().and_then(|()| part.executable()).step(describe_step(bind))?;
+        return Ok(BindSource::Host { part, directory: meta.is_dir() });
+    }
     let part = match bind.kind {
         BindKind::Files => DetachedMount::read_only(&bind.source).and_then(DetachedMount::executable),
         BindKind::Host => DetachedMount::read_only(&bind.source),

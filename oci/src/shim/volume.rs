@@ -32,14 +32,20 @@ use crate::{
 /// The directories of a volume's path that can have an image: `OWNER/JOB/INDEX/NAME`.
 const OWN_LEVELS: usize = 4;
 
+/// The directory from which a new volume is filled.
+pub(super) struct Seed {
+    pub(super) path: PathBuf,
+    /// If this is false, the copies belong to the task's user.
+    pub(super) keeps_owners: bool,
+}
+
 /// Creates the volume's directory if it is missing. The directory appears atomically, after its content has
-/// been flushed to disk. If `seed` is set, the content comes from that directory instead of the image, and is
-/// owned by the task's user.
+/// been flushed to disk. If `seed` is set, the content comes from that directory instead of the image.
 pub(super) fn fill(
     container_root: &ContainerRoot,
     bind: &Bind,
     owner: Owner,
-    seed: Option<&Path>,
+    seed: Option<&Seed>,
 ) -> Result<(), Failure> {
     let volume = &bind.source;
     let target = bind.target.display();
@@ -88,10 +94,9 @@ pub(super) fn fill(
             fs::create_dir(&fresh)?;
         }
         delete_tree::empty(&fresh)?;
-        match seed.map(Path::to_path_buf).or(image.as_ref().map(|dir| fd_path(dir).into())) {
-            Some(from) => {
-                Copying { owner, to_user: seed.is_some(), links: HashMap::new() }.directory(&from, &fresh)?
-            }
+        let to_user = seed.is_some_and(|seed| !seed.keeps_owners);
+        match seed.map(|seed| seed.path.clone()).or(image.as_ref().map(|dir| fd_path(dir).into())) {
+            Some(from) => Copying { owner, to_user, links: HashMap::new() }.directory(&from, &fresh)?,
             // No write access for other users.
             None => {
                 chown(&fresh, Some(owner.uid), Some(owner.gid))?;

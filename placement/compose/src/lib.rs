@@ -65,6 +65,11 @@ pub trait Disk {
     /// Returns the `task.files` entries that make a file or directory appear at `target`. The error is a
     /// complete sentence.
     fn entries(&self, path: &Path, target: &str) -> io::Result<Vec<Value>>;
+    /// Like [`Self::entries`], but the entries have the modes of a directory's files. Fails if entries cannot describe the
+    /// directory, for example because it contains a link.
+    fn folder_entries(&self, path: &Path, target: &str) -> io::Result<Vec<Value>> {
+        self.entries(path, target)
+    }
     /// Returns the `NAME@DIGEST` of an image that contains a file or directory at `target`. If no such image
     /// exists yet, the new one is called `name`.
     fn image(&self, path: &Path, target: &str, name: &str) -> io::Result<String>;
@@ -107,6 +112,8 @@ pub struct Input {
 pub struct Facts {
     /// Image metadata, keyed by the image's name in the Compose file.
     pub images: BTreeMap<String, ImageFacts>,
+    /// The `task` table that each job of the stack has in the cell, by the job's name.
+    pub deployed_tasks: BTreeMap<String, Value>,
     /// The owner's volumes, without those that were set aside.
     pub volumes: Vec<HeldVolume>,
     /// The jobs of the owner's other stacks. They are needed only if [`Stack::has_node_paths`].

@@ -5,6 +5,7 @@ mod deploy;
 mod devices;
 mod docker_socket;
 mod files;
+mod folders;
 mod mounts;
 mod nfs;
 mod ports;

@@ -1,5 +1,7 @@
 //! How a job pins an image, and which architectures the image runs on.
 
+pub mod folder;
+
 use std::collections::BTreeMap;
 
 /// The label with a node's architecture.

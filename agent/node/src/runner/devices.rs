@@ -14,6 +14,7 @@ use ledger::{
 };
 use model::{
     ids::Principal,
+    image::folder,
     job::container::{DeviceMapping, HostNamespace, Privileges, Source, Volume},
     volume::STAY_VOLUME,
 };
@@ -21,6 +22,7 @@ use oci::{
     bundle::{Bind, BindKind, BundleConfig},
     cgroup::{Device, DeviceAccess},
     spec::{self, Tmpfs},
+    storage::sized_dir::{SizedDir, Space},
 };
 use oci_spec::runtime::Capability;
 
@@ -90,6 +92,10 @@ pub(super) fn collect_surroundings(
             Source::Shared(name) => {
                 let (alloc, _) = start.alloc.ok_or_else(|| lasting("a shared volume needs an alloc"))?;
                 (containers.storage.anonymous.shared(alloc, name), BindKind::Shared)
+            }
+            Source::Image(image) if is_spent_seed(containers, start, image) => continue,
+            Source::Image(image) if folder::is_exact(image) => {
+                (in_image(containers, image, &volume.path)?, BindKind::OwnedFiles)
             }
             Source::Image(image) => (in_image(containers, image, &volume.path)?, BindKind::Files),
             Source::Host(path) if volume.no_links => exact_path(path, volume.write)?,
@@ -204,6 +210,19 @@ fn devices_at(path: &Path) -> io::Result<Vec<PathBuf>> {
     }
     devices.sort();
     Ok(devices)
+}
+
+/// Whether the image would only fill a volume that is filled already. The cell keeps no spare copies of such an image, so
+/// the task must start without it.
+pub(super) fn is_spent_seed(containers: &Containers, start: &StartRun, image: &str) -> bool {
+    let container = &start.spec.container;
+    let mount =
+        container.volumes.iter().find(|it| matches!(&it.source, Source::Image(name) if name == image));
+    let name = mount.and_then(|mount| mount.path.strip_prefix("/.covey/fill/"));
+    let Some(name) = name.filter(|_| folder::is_seed(image)) else { return false };
+    let (job, index) = container.volume_holder(&start.spec.job, start.run.key.index);
+    let path = containers.storage.volumes.path(&job, index, name);
+    path.is_dir() && !SizedDir::at(&path, Space::Reserved).empty_marker().exists()
 }
 
 /// Locates `path` in the last layer of an image. Symbolic links are rejected, because they could point to a

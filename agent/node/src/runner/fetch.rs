@@ -13,6 +13,7 @@ use oci_image::{content::Lease, digest::Digest};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
+    devices::is_spent_seed,
     prepare::{Failure, lasting, transient},
     watch::Watched,
 };
@@ -59,6 +60,9 @@ impl Watched {
         let mut all = vec![self.have_image(&images, &start.spec.image, pinned, manifest).await?];
         // The files of a volume are the same on each architecture.
         for (name, digest) in Vec::from_iter(start.spec.container.images()) {
+            if is_spent_seed(&self.containers, start, name) {
+                continue;
+            }
             all.push(self.have_image(&images, name, Pinned(digest), digest.parse().map_err(lasting)?).await?);
         }
         Ok(all)

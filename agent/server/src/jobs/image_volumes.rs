@@ -4,7 +4,12 @@ use std::collections::BTreeMap;
 
 use agent_images::Images;
 use api::JobDocument;
-use model::{error::Refusal, ids::JobKey, image::Pinned, job::Job};
+use model::{
+    error::Refusal,
+    ids::JobKey,
+    image::{Pinned, folder},
+    job::Job,
+};
 use placement::image_volumes::SubmittedJob;
 
 use crate::{
@@ -62,7 +67,8 @@ async fn declared_volumes(
         }
     };
     let mut declared = BTreeMap::new();
-    for name in job.images() {
+    // A seed declares nothing, and may be unavailable.
+    for name in job.images().into_iter().filter(|name| !folder::is_seed(name)) {
         if let Some(pinned) = pinned.get(name) {
             declared.insert(name.to_owned(), store::config(cx, images, name, Pinned(pinned)).await?.volumes);
         }

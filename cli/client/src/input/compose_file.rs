@@ -157,6 +157,10 @@ pub(crate) async fn read(
     let named: Vec<PathBuf> = input.files.iter().chain(&input.env_files).cloned().collect();
     let disk = RealDisk::new(Readable::new(first.parent().unwrap_or(&first), &named));
     facts.volumes.extend(cell.iter().flat_map(|(_, volumes)| volumes.iter().cloned()));
+    if let Ok((jobs, _)) = &cell {
+        let stack = compose::stack_name(&input, &disk).map_err(failure)?;
+        facts.deployed_tasks = deployed_tasks(&stack, jobs, session).await?;
+    }
     // Validate the files before building anything. Skip `domain` for now, because its port may come from the
     // image.
     let mut converter = Converter::new(input, &disk, request.owner, purpose, session).await?;
@@ -198,7 +202,7 @@ pub(crate) async fn read(
     notes.sort_by_key(|note| (&note.place.source.path, note.place.span.start));
     notes.iter().for_each(|note| say!("{}", printable(&note.to_string())));
     match purpose {
-        Purpose::Run => disk.send_images(session).await?,
+        Purpose::Run => disk.send_images(&stack.jobs, session).await?,
         Purpose::Show | Purpose::Convert if disk.has_images() => {
             say!("note: only `covey run` sends the images with large files")
         }
@@ -284,6 +288,21 @@ async fn ask_cell(owner: &str, session: &Session) -> Result<(Vec<JobSummary>, Ve
     let jobs: List<JobSummary> = session.read(calls::ListJobs {}).await?;
     let held: List<Volumes> = session.read(calls::ListVolumes {}).await?;
     Ok((jobs.items.into_iter().filter(|job| job.owner == owner).collect(), held_volumes(held.items, owner)))
+}
+
+/// Returns the `task` table of each job of the stack. `jobs` lists all of the owner's jobs.
+async fn deployed_tasks(
+    stack: &str,
+    jobs: &[JobSummary],
+    session: &Session,
+) -> Result<BTreeMap<String, Value>, Failure> {
+    let mut tasks = BTreeMap::new();
+    for job in jobs.iter().filter(|job| job.labels.get(STACK_LABEL).is_some_and(|name| name == stack)) {
+        let name = JobName { owner: Some(job.owner.clone()), name: job.name.clone() };
+        let details: JobDetails = session.read(calls::ShowJob { job: name }).await?;
+        tasks.insert(job.name.clone(), details.document["task"].clone());
+    }
+    Ok(tasks)
 }
 
 /// Returns the active jobs that belong to other stacks. `jobs` lists all of the owner's jobs.

@@ -65,6 +65,34 @@ pub(crate) fn entries(
     Ok(found)
 }
 
+/// Like [`entries`], but the items keep their modes. Fails if the directory has a link or a special mode bit.
+///
+/// An item has an owner only if others lack some of the owner's access, so that a colleague's clone gives the same items.
+#[cfg(target_os = "linux")]
+pub(crate) fn entries_with_modes(source: &Path, target: &str) -> io::Result<Vec<Value>> {
+    use std::{cell::RefCell, os::unix::fs::MetadataExt as _};
+
+    let seen = RefCell::new(Vec::new());
+    let mut items = entries(source, target, |path| {
+        let meta = if path == source { fs::metadata(path)? } else { fs::symlink_metadata(path)? };
+        if meta.is_symlink() || meta.mode() & 0o7000 != 0 {
+            return Err(io::Error::other(format!("{} does not fit into `files`", path.display())));
+        }
+        seen.borrow_mut().push(meta);
+        Ok(())
+    })?;
+    for (item, meta) in items.iter_mut().zip(seen.into_inner()) {
+        let mode = meta.mode() & 0o777;
+        item["mode"] = format!("{mode:04o}").into();
+        if (mode >> 6) & !mode & 0o5 != 0 {
+            // A container has no higher ids.
+            item["uid"] = u16::try_from(meta.uid()).unwrap_or(0).into();
+            item["gid"] = u16::try_from(meta.gid()).unwrap_or(0).into();
+        }
+    }
+    Ok(items)
+}
+
 fn too_large(source: &Path) -> io::Error {
     let most = MAX_DOCUMENT_BYTES >> 10;
     let source = source.display();
@@ -163,6 +191,21 @@ mod tests {
         ]);
         let item = "{ path = '/etc/c/', from = 'conf', signal = 'SIGHUP', template = true }";
         assert_eq!(files_of(dir.path(), item).unwrap(), wanted);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_folder_keeps_its_modes_and_is_not_embedded_with_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, mode) in [("key", 0o600), ("page", 0o644)] {
+            fs::write(dir.path().join(name), "").unwrap();
+            fs::set_permissions(dir.path().join(name), fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let items = entries_with_modes(dir.path(), "/a").unwrap();
+        assert!(items[1]["mode"] == "0600" && items[1]["uid"].is_number(), "{items:?}");
+        assert_eq!(items[2], json!({"path": "/a/page", "content": "", "mode": "0644"}));
+        symlink("key", dir.path().join("link")).unwrap();
+        assert!(entries_with_modes(dir.path(), "/a").is_err());
     }
 
     #[test]

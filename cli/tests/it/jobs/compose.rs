@@ -90,11 +90,13 @@ fn a_user_sends_what_he_builds_and_large_files() {
     assert!(text(&other).contains("no node has an image named shop-web:latest"), "{other:?}");
 
     fs::set_permissions(write(&dir, "html/.env", "password"), Permissions::from_mode(0o600)).unwrap();
-    let refused = text(&ann.command(&["run", &file]).output().unwrap());
-    assert!(
-        refused.contains("html/.env") && refused.contains("only its owner or group may read it"),
-        "{refused}"
-    );
+    run();
+    assert_eq!(shell("/busybox stat -c %a /srv/html/.env; /busybox cat /srv/html/.env"), "600\npassword");
+
+    write(&dir, "data/new", "ignored");
+    let said = run();
+    assert!(said.contains("./data is no longer used") && said.contains("is unchanged"), "{said}");
+    assert!(!said.contains("sending the image files"), "{said}");
     fs::remove_file(dir.join("html/.env")).unwrap();
 
     File::create(dir.join("html/huge")).unwrap().set_len(2 << 30).unwrap();

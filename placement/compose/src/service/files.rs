@@ -1,13 +1,13 @@
 //! Converts data that is sent from the client's machine: files next to the Compose file, `secrets` and
 //! `configs`.
 
-use std::path::Path;
+use std::{io, path::Path};
 
 use serde_json::{Value, json};
 
 use super::{Project, Service, mounts::volume_name};
 use crate::{
-    message::{Place, Result},
+    message::{Message, Place, Result},
     yaml::Node,
 };
 
@@ -17,7 +17,30 @@ const MAX_JOB_FILES: usize = 200;
 /// The size limit for the files embedded in all jobs, which are submitted in a single request.
 const MAX_STACK_BYTES: usize = 1 << 20;
 
+/// Returns the bytes that entries of `task.files` take in a job.
+pub(super) fn size(entries: &[Value]) -> usize {
+    entries.iter().map(|entry| entry.to_string().len()).sum()
+}
+
+/// Names the image that holds the files at `target`. `.invalid` is reserved (RFC 6761), so this cannot name a real registry.
+pub(super) fn image_name(job: &str, separator: &str, target: &str) -> String {
+    format!("files.invalid/{job}{separator}{}", volume_name(target))
+}
+
+pub(super) fn cannot_send(path: &Path, why: &io::Error, at: &Place) -> Message {
+    let hint = "copy it to a node and name that absolute path; or use a named volume and `covey task cp`";
+    at.says(format!("cannot send {}: {why}", path.display())).hint(hint)
+}
+
 impl Service<'_> {
+    /// Whether the job and the stack have room for further entries of `task.files`.
+    pub(super) fn has_room_for(&self, new: &[Value], project: &Project<'_>) -> bool {
+        let known = self.job.document["task"]["files"].as_array().map_or(&[][..], Vec::as_slice);
+        known.len() + new.len() <= MAX_JOB_FILES
+            && size(known) + size(new) <= MAX_JOB_BYTES
+            && project.sent_bytes + size(new) <= MAX_STACK_BYTES
+    }
+
     /// Returns the `task.files` entries that make a client path appear at `target`. If they do not fit in the
     /// job, mounts an image with the files instead and returns no entries.
     pub(super) fn entries_or_image(
@@ -27,26 +50,15 @@ impl Service<'_> {
         at: &Place,
         project: &mut Project<'_>,
     ) -> Result<Vec<Value>> {
-        let size = |entries: &[Value]| entries.iter().map(|entry| entry.to_string().len()).sum::<usize>();
-        let known = self.job.document["task"]["files"].as_array().map_or(&[][..], Vec::as_slice);
         if let Ok(new) = project.disk.entries(path, target)
-            && known.len() + new.len() <= MAX_JOB_FILES
-            && size(known) + size(&new) <= MAX_JOB_BYTES
-            && project.sent_bytes + size(&new) <= MAX_STACK_BYTES
+            && self.has_room_for(&new, project)
         {
             project.sent_bytes += size(&new);
             return Ok(new);
         }
-        // `.invalid` is reserved (RFC 6761), so this cannot name a real registry.
-        let name = format!("files.invalid/{}/{}", self.job.name, volume_name(target));
-        let image = project.disk.image(path, target, &name).map_err(|why| {
-            let hint =
-                "copy it to a node and name that absolute path; or use a named volume and `covey task cp`";
-            at.says(format!("cannot send {}: {why}", path.display())).hint(hint)
-        })?;
+        let name = image_name(&self.job.name, "/", target);
+        let image = project.disk.image(path, target, &name).map_err(|why| cannot_send(path, &why, at))?;
         self.push(&["task", "volumes"], json!({"image": image, "path": target}), at);
-        let text = "does not fit into the job, so it is sent as an image, which all users can read if an admin sends it";
-        project.note(at, format!("{} {text}", path.display()));
         Ok(Vec::new())
     }
 

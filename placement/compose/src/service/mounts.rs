@@ -495,11 +495,14 @@ impl Service<'_> {
         let written = written_paths(project.top);
         if is_directory == Some(false) || mount.read_only && !written.iter().any(|other| other == path) {
             let target = mount.target.trim_end_matches('/');
-            let entries = match is_directory {
-                None => vec![json!({"path": target, "directory": true})],
-                Some(_) => self.entries_or_image(path, target, at, project)?,
-            };
-            self.send(entries, at);
+            match is_directory {
+                None => self.send(vec![json!({"path": target, "directory": true})], at),
+                Some(true) => self.send_folder(path, target, at, project)?,
+                Some(false) => {
+                    let entries = self.entries_or_image(path, target, at, project)?;
+                    self.send(entries, at);
+                }
+            }
             let read_only = if mount.read_only { "" } else { ", and the task cannot change it" };
             self.remark(at, format!("{source} is sent again with each `covey run`{read_only}"));
             return Ok(());
@@ -528,22 +531,16 @@ impl Service<'_> {
         if is_seeded {
             return Ok(());
         }
-        let exists = project.held_volumes().any(|held| held.name == name);
-        let seed = is_directory.map(|_| self.entries_or_image(path, &format!("{FILL}/{name}"), at, project));
-        // An empty directory has one entry: the directory itself.
-        let has_files = matches!(&seed, Some(Ok(entries)) if entries.len() != 1);
-        if exists && has_files {
-            let text =
-                format!("changes in {source} do not reach the task, because its volume is already filled");
-            let hint = "if no service writes there, mount it with `:ro`; otherwise use `covey task cp`";
-            project.notes.push(at.says(text).hint(hint));
-        }
-        match seed {
-            Some(Ok(seed)) if seed.len() > 1 => {
-                seed.into_iter().for_each(|entry| self.push(&["task", "files"], entry, at))
+        let seed = format!("{FILL}/{name}");
+        if project.held_volumes().any(|held| held.name == name) {
+            self.keep_seed(&seed, at, project);
+            let text = format!("{source} is no longer used: the data is in the volume `{name}`");
+            if is_directory.is_some() && project.notes.iter().all(|note| note.text != text) {
+                let hint = "to send changes, mount it with `:ro` or use `covey task cp`";
+                project.notes.push(at.says(text).hint(hint));
             }
-            Some(Err(error)) if !exists => return Err(error),
-            _ => {}
+        } else if is_directory.is_some() {
+            self.send_seed(path, &seed, at, project)?;
         }
         if let Some(outer) = written.iter().find(|other| *other != path && path.starts_with(other)) {
             project.note(at, format!("{source} is a separate volume here, not part of {}", outer.display()));

@@ -435,14 +435,13 @@ configs: { inline: { content: 'is ${SET}' } }
         {"path": "/etc/a.conf", "content": "a", "restart": true},
         {"path": "/html", "directory": true},
         {"path": "/html/index", "content": "i", "restart": true},
-        {"path": "/.covey/fill/dir-data", "directory": true},
-        {"path": "/.covey/fill/dir-data/seed", "content": "s"},
         {"path": "/inline", "content": "is 1", "restart": true},
     ]);
-    assert_eq!(
-        (&web["files"], &web["volumes"]),
-        (&wanted, &json!([{"name": "dir-data", "path": "/data", "read_only": true, "of_stack": true}]))
-    );
+    let volumes = json!([
+        {"name": "dir-data", "path": "/data", "read_only": true, "of_stack": true},
+        {"image": "files.invalid/shop-web/exact/covey-fill-dir-data@digest", "path": "/.covey/fill/dir-data"},
+    ]);
+    assert_eq!((&web["files"], &web["volumes"]), (&wanted, &volumes));
     let wanted = json!([
         {"name": "shop.token", "path": "/run/secrets/token", "restart": true},
         {"name": "outside", "path": "/run/secrets/key", "mode": "0400", "restart": true},
@@ -472,7 +471,7 @@ configs: { inline: { content: 'is ${SET}' } }
 fn a_note_says_that_changes_do_not_reach_a_filled_volume() {
     let text = one("volumes: ['./conf:/conf']");
     let files = [("c.yaml", text.as_str()), ("conf/rules", "new")];
-    let note = "changes in ./conf do not reach the task";
+    let note = "./conf is no longer used";
     assert!(!notes(&stack(&files)).contains(note));
 
     let facts = Facts { volumes: vec![held_volume("shop-a", "dir-conf")], ..Facts::default() };
@@ -620,12 +619,36 @@ fn what_does_not_fit_into_the_job_becomes_an_image() {
     let stack = stack(&[("c.yaml", &text), ("a/1", &large), ("b/1", &large), ("c/1", &large)]);
     let task = &job(&stack, "shop-a")["task"];
     let wanted = json!([
-        {"image": "files.invalid/shop-a/b@digest", "path": "/b"},
+        {"image": "files.invalid/shop-a/exact/b@digest", "path": "/b"},
         {"name": "dir-c", "path": "/c", "of_stack": true},
-        {"image": "files.invalid/shop-a/covey-fill-dir-c@digest", "path": "/.covey/fill/dir-c"},
+        {"image": "files.invalid/shop-a/exact/covey-fill-dir-c@digest", "path": "/.covey/fill/dir-c"},
     ]);
     assert_eq!((&task["volumes"], task["files"].as_array().unwrap().len()), (&wanted, 2));
-    assert_eq!(notes(&stack).matches("all users can read if an admin sends it").count(), 2);
+}
+
+#[test]
+fn a_deployed_job_keeps_its_seeds_and_its_unchanged_folders_in_their_old_form() {
+    let text = one("volumes: ['./a:/a:ro', './b:/b', './c:/c']");
+    let deployed = json!({
+        "files": [
+            {"path": "/.covey/fill/dir-b", "directory": true},
+            {"path": "/.covey/fill/dir-b/1", "content": "old"},
+        ],
+        "volumes": [
+            {"image": "files.invalid/shop-a/a@digest", "path": "/a"},
+            {"name": "dir-b", "path": "/b", "of_stack": true},
+            {"name": "dir-c", "path": "/c", "of_stack": true},
+            {"image": "files.invalid/shop-a/covey-fill-dir-c@old", "path": "/.covey/fill/dir-c"},
+        ],
+    });
+    let facts = Facts {
+        volumes: vec![held_volume("shop-a", "dir-b"), held_volume("shop-a", "dir-c")],
+        deployed_tasks: [("shop-a".to_owned(), deployed.clone())].into(),
+        ..Facts::default()
+    };
+    let stack = with(&[("c.yaml", &text), ("a/1", "same"), ("b/1", "new")], &facts, |_| {}).unwrap();
+    let task = &job(&stack, "shop-a")["task"];
+    assert_eq!((&task["files"], &task["volumes"]), (&deployed["files"], &deployed["volumes"]));
 }
 
 #[test]

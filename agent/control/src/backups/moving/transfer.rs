@@ -294,6 +294,8 @@ impl Arrival {
             images.extend(
                 spec.container.images().filter_map(|(name, digest)| Some((name, digest.parse().ok()?))),
             );
+            // The volume arrives filled.
+            images.retain(|(name, _)| !model::image::folder::is_seed(name));
             let tenant = backups.cell.state().ceilings_of(&task.key.owner).map(|_| task.key.owner.as_str());
             for (name, digest) in images {
                 let images = backups.containers.storage.images.charged_to(tenant);

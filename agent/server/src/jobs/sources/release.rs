@@ -283,7 +283,13 @@ impl<'a> Draft<'a> {
 
     async fn volume_facts(&self) -> Result<Facts, Refusal> {
         let volumes = gather::read(&self.cx, calls::ListVolumes {}).await?.decode()?.items;
-        Ok(Facts { volumes: held_volumes(volumes, &self.key.owner), ..Facts::default() })
+        let mut deployed_tasks = BTreeMap::new();
+        for (job, record) in self.ledger.jobs_of(&self.key.owner) {
+            if record.stored().stack() == Some(self.key.name.as_str()) {
+                deployed_tasks.insert(job.name.clone(), record.document["task"].clone());
+            }
+        }
+        Ok(Facts { deployed_tasks, volumes: held_volumes(volumes, &self.key.owner), ..Facts::default() })
     }
 
     /// Converts the source twice: first to learn which images it needs, and then with what those images declare.

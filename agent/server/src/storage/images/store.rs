@@ -23,7 +23,7 @@ use ledger::Role;
 use model::{
     error::Refusal,
     ids::{JobKey, NodeId},
-    image::Pinned,
+    image::{Pinned, folder},
     job::Job,
 };
 use oci_image::{
@@ -296,6 +296,14 @@ pub(crate) async fn pin(
             message: format!("image `{name}` of job {}: {}", job.name, why.message),
             ..why
         };
+        // The only node with a seed may be gone, which must not block changes to the job.
+        if folder::is_seed(name)
+            && let Some(known) =
+                cx.ledger().jobs.get(&key).and_then(|record| record.images.get(name).cloned())
+        {
+            pinned.insert(name.to_owned(), known);
+            continue;
+        }
         let will_be_built = builds.iter().any(|build| build == name);
         if will_be_built {
             super::visibility::check(cx, name).map_err(named)?;

@@ -9,7 +9,8 @@ use std::{
 };
 
 use api::calls;
-use model::image::Architecture;
+use model::image::{Architecture, folder};
+use oci_image::pack::{Attributes, pack_with};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
@@ -28,8 +29,8 @@ pub(super) struct RealDisk {
     expected: Readable,
     /// The other paths that the Compose files read.
     outside: RefCell<BTreeSet<PathBuf>>,
-    /// The packed images, keyed by local path and path in the task.
-    packed: RefCell<BTreeMap<(PathBuf, String), Packed>>,
+    /// The packed images, keyed by local path, path in the task, and what they keep of the files.
+    packed: RefCell<BTreeMap<(PathBuf, String, Attributes), Packed>>,
     /// The architecture that the packed images declare.
     architecture: Cell<Architecture>,
 }
@@ -75,9 +76,11 @@ impl RealDisk {
         paths
     }
 
-    /// Sends the images that the cell lacks.
-    pub(super) async fn send_images(&self, session: &Session) -> Result<(), Failure> {
-        let packed = self.packed.take();
+    /// Sends the images that the jobs mount and the cell lacks.
+    pub(super) async fn send_images(&self, jobs: &[compose::Job], session: &Session) -> Result<(), Failure> {
+        let mut packed = self.packed.take();
+        // Some images were packed only to compare them with what a job has.
+        packed.retain(|_, image| jobs.iter().any(|job| job.document.to_string().contains(&image.digest)));
         if !packed.is_empty() {
             let known = session.read(calls::ListImages {}).await?;
             for new in packed.values().filter(|new| known.items.iter().all(|old| old.digest != new.digest)) {
@@ -115,17 +118,26 @@ impl compose::Disk for RealDisk {
         })
     }
 
+    #[cfg(target_os = "linux")]
+    fn folder_entries(&self, path: &Path, target: &str) -> io::Result<Vec<Value>> {
+        self.record(path);
+        jobfile::files::entries_with_modes(path, target)
+    }
+
     fn image(&self, path: &Path, target: &str, name: &str) -> io::Result<String> {
         self.record(path);
+        // The owners on other systems mean nothing to a container, and Docker Desktop hides them too.
+        let name = if cfg!(target_os = "linux") { name.to_owned() } else { name.replace(folder::EXACT, "/") };
+        let attributes = if folder::is_exact(&name) { Attributes::Exact } else { Attributes::Readable };
         let mut all = self.packed.borrow_mut();
-        let packed = match all.entry((path.into(), target.into())) {
+        let packed = match all.entry((path.into(), target.into(), attributes)) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 let archive = NamedTempFile::new()?;
                 let architecture = self.architecture.get().name();
                 let digest =
-                    oci_image::pack::pack(path, target, architecture, archive.as_file())?.to_string();
-                new.insert(Packed { name: name.into(), digest, archive })
+                    pack_with(attributes, path, target, architecture, archive.as_file())?.to_string();
+                new.insert(Packed { name, digest, archive })
             }
         };
         Ok(format!("{}@{}", packed.name, packed.digest))

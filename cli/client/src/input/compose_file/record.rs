@@ -129,6 +129,12 @@ impl Disk for Recorder<'_> {
         Ok(entries)
     }
 
+    fn folder_entries(&self, path: &Path, target: &str) -> io::Result<Vec<Value>> {
+        let entries = self.disk.folder_entries(path, target)?;
+        self.record_mount(path, target, Mounted::Entries(entries.clone()));
+        Ok(entries)
+    }
+
     fn image(&self, path: &Path, target: &str, name: &str) -> io::Result<String> {
         let image = self.disk.image(path, target, name)?;
         self.record_mount(path, target, Mounted::Image(image.clone()));
