@@ -10,7 +10,10 @@ use model::{
     ids::JobKey,
     job::{
         Job,
-        document::image_volumes::{self, ImageVolume, Known, Storage, is_added, mounted, normalize},
+        document::{
+            StoredJob,
+            image_volumes::{self, ImageVolume, Known, Storage, is_added, mounted, normalize},
+        },
     },
 };
 use serde_json::Value;
@@ -46,6 +49,10 @@ impl SubmittedJob<'_> {
         declared: BTreeMap<String, Vec<String>>,
     ) -> Result<Vec<String>, Refusal> {
         let mut notes = Vec::new();
+        // A one-off job replaces no service, and keeps nothing in the volumes that only its image declares.
+        if StoredJob::new(document).is_one_off() {
+            return Ok(notes);
+        }
         let earlier = self.earlier(self.key).or_else(|| self.predecessor(&declared, &mut notes));
         let mut added = earlier.as_ref().map(|earlier| earlier.volumes.clone()).unwrap_or_default();
         added.retain(|_, name| is_added(name));

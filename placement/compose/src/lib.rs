@@ -13,6 +13,7 @@
 
 mod budget;
 mod load;
+mod lookup;
 mod merge;
 mod message;
 mod paths;
@@ -31,6 +32,7 @@ use std::{
 use serde_json::Value;
 
 pub use self::{
+    lookup::{DeclaredService, find_service},
     message::{Message, Place, Source, clean_path},
     stack::{convert, stack_name},
 };
@@ -198,6 +200,8 @@ impl Stack {
 #[derive(Debug, Default)]
 pub struct Job {
     pub name: String,
+    /// The name of the service, as the files have it.
+    pub service: String,
     pub image: String,
     pub document: Value,
     pub build: Option<Build>,

@@ -138,6 +138,7 @@ impl<'a> Service<'a> {
                 document: json!({"name": job, "stack": project.name, "task": task}),
                 image: format!("{job}:latest"),
                 name: job,
+                service: name.into(),
                 place: node.at.clone(),
                 ..Job::default()
             },

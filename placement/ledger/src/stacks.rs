@@ -263,9 +263,19 @@ impl Release {
 }
 
 impl JobRecord {
-    /// The name of the stack whose releases include this job. A pruned job has left its stack.
+    /// The name of the stack whose releases include this job. A pruned job has left its stack, and a one-off job
+    /// never joins it (PROTOCOL one-off).
     pub fn released_with(&self) -> Option<&str> {
-        self.stored().stack().filter(|_| !self.pruned && self.run.is_none())
+        self.stored().stack().filter(|_| !self.pruned && self.run.is_none() && !self.stored().is_one_off())
+    }
+
+    /// Tells a user how to repeat the job once it has ended. `covey up` does not repeat a step that has succeeded.
+    pub fn how_to_run_again(&self, key: &JobKey) -> String {
+        let stack = self.stored().stack().filter(|_| self.origin().is_some_and(crate::Origin::is_compose));
+        match stack.and_then(|stack| key.name.strip_prefix(stack)?.strip_prefix('-')) {
+            Some(service) => format!("`covey run {service}` in the folder of its Compose file runs it again"),
+            None => "`covey run FILE` runs the job again once it has ended".into(),
+        }
     }
 
     /// Whether the job runs once, as a migration does. A rollback neither undoes nor repeats such a job.

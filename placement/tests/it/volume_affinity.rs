@@ -391,6 +391,21 @@ fn new_replicas_share_the_volume_of_a_compose_service_and_old_ones_keep_theirs()
 }
 
 #[test]
+fn a_one_off_job_joins_no_release_and_creates_the_volumes_of_a_service_that_does_not_exist() {
+    for is_one_off in [true, false] {
+        let mut world = three();
+        world.ledger.level = ledger::level::LEVEL_2_1;
+        let volumes = json!([{"name": "data", "path": "/data", "of_stack": true}]);
+        let keys = json!({
+            "stack": "shop", "kind": "batch", "one_off": is_one_off, "task.volumes": volumes, "task.volumes_of": "db",
+        });
+        world.submit("me", "once", keys);
+        assert_eq!(world.ledger.stacks.get(&job("me", "shop")).is_none(), is_one_off);
+        assert_eq!(world.plan().offers.len(), usize::from(is_one_off));
+    }
+}
+
+#[test]
 fn replicas_do_not_share_a_volume_with_per_task() {
     let mut world = with_stack_volume(true);
     as_compose(&mut world, "db");

@@ -39,7 +39,7 @@ pub(super) async fn jobs(cx: &Context<'_>, keys: &[JobKey]) -> Decided<Vec<Chang
     for key in keys {
         let record = ledger.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?;
         if keys.len() == 1 && record.is_finished() && !record.stopped {
-            let hint = "`covey run FILE` runs it again";
+            let hint = &record.how_to_run_again(key);
             return Err(Refusal::conflict(format_args!("job {key} has run to its end"), hint).into());
         }
         if !record.stopped || jobs.iter().any(|job| job.job == *key) {

@@ -3,6 +3,7 @@
 
 mod architecture;
 mod disk;
+pub(crate) mod lookup;
 mod record;
 pub(crate) mod stored;
 

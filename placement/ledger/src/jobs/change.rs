@@ -185,7 +185,7 @@ impl Ledger {
         let index = index.filter(|_| !record.stored().is_gang());
         let indexes: Vec<u32> = match index {
             Some(index) if record.has_succeeded(index) => {
-                let hint = "`covey run FILE` runs the job again once it has ended";
+                let hint = &record.how_to_run_again(key);
                 let message = format_args!("{key}/{index} has succeeded, which is final");
                 return Err(Refusal::conflict(message, hint));
             }
@@ -193,7 +193,7 @@ impl Ledger {
             None => (0..record.count()).filter(|index| !record.has_succeeded(*index)).collect(),
         };
         if indexes.is_empty() && record.count() > 0 {
-            let hint = "`covey run FILE` runs the job again once it has ended";
+            let hint = &record.how_to_run_again(key);
             let message = format_args!("every index of {key} has succeeded, which is final");
             return Err(Refusal::conflict(message, hint));
         }

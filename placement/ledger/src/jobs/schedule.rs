@@ -305,7 +305,7 @@ impl Ledger {
         else {
             let (state, hint) = match (parent.stopped, parent.is_ended()) {
                 (true, _) => ("is stopped", format!("`covey start {key}` starts it again")),
-                (_, true) => ("has no schedule", "it has ended, and `covey run FILE` runs it again".into()),
+                (_, true) => ("has no schedule", parent.how_to_run_again(key)),
                 _ => ("has no schedule", format!("`covey restart {key}` starts its tasks again")),
             };
             return Err(Refusal::conflict(format_args!("job {key} {state}"), &hint));

@@ -72,7 +72,7 @@ impl JobRecord {
     pub(crate) fn check_complete(&self, key: &JobKey) -> Result<(), Refusal> {
         let Some(_) = self.summary else { return Ok(()) };
         let message = format_args!("job {key} has ended, and only its result is kept");
-        Err(Refusal::conflict(message, "`covey run FILE` starts it again"))
+        Err(Refusal::conflict(message, &self.how_to_run_again(key)))
     }
 
     fn shrink(&mut self) {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use model::{
-    ids::NodeId,
+    ids::{JobKey, NodeId},
     job::Kind,
     obstacle::{Infeasible, Obstacle},
 };
@@ -46,12 +46,21 @@ fn task_affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
     match KnownVolumes::new(&key, &cell.intent.volumes, cell.view, nodes).affinity(container, mirrored) {
         // Only one task chooses the node of shared volumes (PROTOCOL shared-volumes).
         Affinity::Anywhere | Affinity::StartEmpty(_)
-            if key.job != wanted.key.base() || key.index != index =>
+            if (key.job != wanted.key.base() || key.index != index)
+                && !chooses_for(cell, wanted, &key.job) =>
         {
             Affinity::Wait(Obstacle::everywhere(Infeasible::After { job: key.job.name }))
         }
         affinity => affinity,
     }
+}
+
+/// Whether `wanted` chooses the node for the volumes of `holder`, which starts no task that could do so (PROTOCOL one-off).
+fn chooses_for(cell: Cell<'_>, wanted: &DesiredJob, holder: &JobKey) -> bool {
+    wanted.record.stored().is_one_off()
+        && cell.intent.jobs.get(holder).is_none_or(|holder| {
+            holder.record.is_ended() || holder.record.queued || holder.record.count() == 0
+        })
 }
 
 /// The nodes that must first rename volumes that used to be those of this index. The task would mount the old data there.

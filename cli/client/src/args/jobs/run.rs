@@ -39,6 +39,9 @@ use crate::{args::number, jobfile::DocumentOverride};
 /// task's output and exits with its exit code, or with 125 if it could not run. Ctrl-C stops the task.
 /// Piped input is passed on. Only named volumes are left behind. With -d, the image runs as a service.
 ///
+/// With the name of a service in your Compose file, the task gets that service's image, variables, secrets,
+/// networks and volumes, but no traffic. covey first starts the services that it depends on.
+///
 /// Words after the image are passed to its entry point, as in Docker. A command after -- replaces the entry
 /// point.
 #[derive(Debug, Clone, Args)]

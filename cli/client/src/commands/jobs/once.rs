@@ -2,6 +2,7 @@
 //! With `-d`, the job is a service that stays.
 
 mod definition;
+mod service;
 
 use std::{collections::BTreeSet, env, future::pending, pin::pin, time::Duration};
 
@@ -52,8 +53,11 @@ const START_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the task and exits with its exit code, or starts a service.
 pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failure> {
+    if let Some(found) = service::find(&args)? {
+        return Box::pin(service::run(args, found, session)).await;
+    }
     check_options(&args, session)?;
-    let mut file = define(&args, session)?;
+    let file = define(&args, session)?;
     let owner = args.owner.clone();
     let task = TaskName { job: JobName { owner: owner.clone(), name: file.job.name.clone() }, index: 0 };
     if definition::fixed_name(&args).is_some() {
@@ -74,6 +78,12 @@ pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
     if args.detach {
         return detach(&args, file, task.job, session).await;
     }
+    run_and_remove(&args, file, session).await
+}
+
+/// Creates the job, follows its task to the end, and removes the job.
+async fn run_and_remove(args: &args::Run, mut file: JobFile, session: &Session) -> Result<(), Failure> {
+    let task = TaskName { job: JobName { owner: args.owner.clone(), name: file.job.name.clone() }, index: 0 };
     let has_input = args.image.interactive || args.image.tty || is_input_redirected();
     let mut command = None;
     if has_input && session.out.is_json() {
@@ -84,7 +94,7 @@ pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
     }
     // Install the handlers before creating the job, so that it is always removed.
     let mut signals = Signals::new()?;
-    let interrupted_by = create(submission(&args, file.document), &task.job, &mut signals, session).await?;
+    let interrupted_by = create(submission(args, file.document), &task.job, &mut signals, session).await?;
     let ended = match (interrupted_by, command) {
         (Some(number), _) => interrupted(&task, Collected::default(), 128 + number, session),
         (None, Some(command)) => run_attached(&task, command, &mut signals, session).await,
@@ -116,12 +126,7 @@ fn define(args: &args::Run, session: &Session) -> Result<JobFile, Failure> {
     let [image] = args.sources.as_slice() else {
         return Err(Failure::Arguments("a command runs in one image: covey run IMAGE -- CMD".to_owned()));
     };
-    let passed_on = args.image.env.iter().filter(|variable| !variable.contains('='));
-    let around = Surroundings {
-        variables: passed_on.filter_map(|name| Some((name.clone(), env::var(name).ok()?))).collect(),
-        directory: env::current_dir().ok().filter(|_| session.is_local()),
-        random: u32::from_be_bytes(random_bits()?[..4].try_into().unwrap_or_default()),
-    };
+    let around = surroundings(args, session)?;
     let mut sets = args.set.clone();
     sets.extend(args.count.map(DocumentOverride::count));
     let file = jobfile::from_document(definition::document(args, image, &around)?, image, &sets)?;
@@ -129,6 +134,15 @@ fn define(args: &args::Run, session: &Session) -> Result<JobFile, Failure> {
         return Err(Failure::Arguments("an image runs as one task; write a job file for more".into()));
     }
     Ok(file)
+}
+
+fn surroundings(args: &args::Run, session: &Session) -> Result<Surroundings, Failure> {
+    let passed_on = args.image.env.iter().filter(|variable| !variable.contains('='));
+    Ok(Surroundings {
+        variables: passed_on.filter_map(|name| Some((name.clone(), env::var(name).ok()?))).collect(),
+        directory: env::current_dir().ok().filter(|_| session.is_local()),
+        random: u32::from_be_bytes(random_bits()?[..4].try_into().unwrap_or_default()),
+    })
 }
 
 /// The cell would replace a job that has ended, and its definition would be lost.
@@ -341,6 +355,7 @@ async fn until_started(task: &TaskName, session: &Session) -> Result<(), Failure
         if !now.state.is(State::Pending) && !now.state.is(State::Starting) {
             return Ok(());
         }
+        service::check_dependencies(&task.job, &details.document, session).await?;
         let Some(reason) = now.reason.as_ref().filter(|reason| !reason.is_empty()) else { continue };
         let reason = printable(reason).into_owned();
         if details.job.state.is(JobState::Blocked) {

@@ -42,7 +42,7 @@ impl Ledger {
         // Work on a copy, so that a refusal changes nothing.
         let mut record = JobRecord::clone(self.jobs.get(key).ok_or_else(|| Refusal::no_job(key))?);
         if record.is_ended() {
-            let hint = "`covey run FILE` starts it again";
+            let hint = &record.how_to_run_again(key);
             return Err(Refusal::conflict(format_args!("job {key} has ended"), hint));
         }
         let by = at.by.map_or("covey", |by| by.0.as_str());

@@ -26,6 +26,7 @@ pub(super) fn read_job_keys(
     container: &mut Container,
 ) -> Result<(), DocumentError> {
     container.stack = table.get("stack").map(|f| label(&f)).transpose()?;
+    table.flag("one_off")?;
     let Some(f) = table.get("depends_on") else { return Ok(()) };
     for (job, item) in f.entries("a table such as { db = \"ready\" }", MAX_AFTER)? {
         if !crate::job::name::is_label(job) || job == name {

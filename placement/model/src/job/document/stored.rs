@@ -35,6 +35,11 @@ impl<'a> StoredJob<'a> {
         self.0["stack"].as_str()
     }
 
+    /// Whether the job uses its stack without being a member of it (PROTOCOL one-off).
+    pub fn is_one_off(self) -> bool {
+        self.0["one_off"] == true
+    }
+
     /// Whether the document has the key `stack`.
     pub fn has_stack(self) -> bool {
         self.0.get("stack").is_some()

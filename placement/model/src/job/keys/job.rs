@@ -204,6 +204,12 @@ pub static JOB: Keys = Keys {
             "Ports on every node that forward to a port of the job: `\"8080:80\"`, `\"127.0.0.1:5432:5432\"`, `\"53:53/udp\"`. With `\"80\"` or `\"127.0.0.1::80\"`, the cell chooses a free port. Below 1024 they need the right `host.low_ports`.",
         ),
         key(
+            "one_off",
+            Form::Flag,
+            "Set by `covey run SERVICE`: the job uses the networks and volumes of its `stack`, but is not part of its releases. Default `false`.",
+        )
+        .since_level(2),
+        key(
             "depends_on",
             Form::Map(&Form::Choice(&["started", "ready", "succeeded"])),
             "Jobs of the same owner for which each start of a task waits: `{ db = \"ready\" }`. The wait ends after 30 s if this version of a service has run before, or if the node cannot reach the placer.",

@@ -25,6 +25,12 @@ pub(crate) struct ImageOptions {
     /// Allocate a terminal, for shells and other interactive programs
     #[arg(short, long, help_heading = "Images")]
     pub(crate) tty: bool,
+    /// For a service: allocate no terminal, even if you have one
+    #[arg(short = 'T', long, alias = "no-TTY", help_heading = "Images")]
+    pub(crate) no_tty: bool,
+    /// For a service: do not start or wait for the services that it depends on
+    #[arg(long, help_heading = "Images")]
+    pub(crate) no_deps: bool,
     /// Run as USER[:GROUP] [default: the image's user]
     #[arg(short, long, value_name = "USER", help_heading = "Images")]
     pub(crate) user: Option<String>,

@@ -32,7 +32,7 @@ pub(super) fn fixed_name(args: &Run) -> Option<String> {
 }
 
 /// The name of a job for an image: `run-alpine-0a1b2c3d`.
-fn random_name(image: &str, number: u32) -> String {
+pub(super) fn random_name(image: &str, number: u32) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
     let name = last.split([':', '@']).next().unwrap_or(last);
     format!("run-{}-{number:08x}", name_part(name))
@@ -66,7 +66,7 @@ pub(super) fn document(args: &Run, image: &str, around: &Surroundings) -> Result
     Ok(job)
 }
 
-fn task(args: &Run, image: &str, around: &Surroundings) -> Result<Value, Failure> {
+pub(super) fn task(args: &Run, image: &str, around: &Surroundings) -> Result<Value, Failure> {
     let options = &args.image;
     let mut task = json!({"image": image});
     let entrypoint = options.entrypoint.iter().filter(|program| !program.is_empty());
