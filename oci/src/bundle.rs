@@ -529,6 +529,8 @@ pub enum BindKind {
     /// Like `Host`, but writable. If the file system supports id mapping, the container's ids equal the
     /// host's ids on this mount.
     HostWritable,
+    /// Like `HostWritable`, but read-only.
+    HostAsRoot,
     /// Like `Host`, but for files that the agent has written or unpacked. They can be executed even if their
     /// file system is mounted `noexec`.
     Files,

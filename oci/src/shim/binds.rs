@@ -133,7 +133,9 @@ fn describe_step(bind: &Bind) -> String {
         BindKind::Volume | BindKind::VolumeReadOnly | BindKind::VolumePart { .. } | BindKind::Shared => {
             format!("mount the volume {}", bind.target.display())
         }
-        BindKind::Host | BindKind::HostWritable => format!("mount {} of the host", bind.source.display()),
+        BindKind::Host | BindKind::HostWritable | BindKind::HostAsRoot => {
+            format!("mount {} of the host", bind.source.display())
+        }
         BindKind::Nfs(_) => format!("mount the NFS share {}", bind.source.display()),
         BindKind::Files | BindKind::OwnedFiles => format!("mount {} of the job", bind.target.display()),
         BindKind::Device => format!("create the device {}", bind.source.display()),
@@ -169,6 +171,8 @@ fn find(bind: &Bind, idmap: Option<IdMap>) -> Result<BindSource, Failure> {
         BindKind::Files => DetachedMount::read_only(&bind.source).and_then(DetachedMount::executable),
         BindKind::Host => DetachedMount::read_only(&bind.source),
         BindKind::HostWritable => DetachedMount::writable(&bind.source, idmap.as_ref()),
+        BindKind::HostAsRoot => DetachedMount::writable(&bind.source, idmap.as_ref())
+            .and_then(|part| part.make_read_only().map(|()| part)),
         _ => return device(bind, &meta),
     };
     Ok(BindSource::Host { part: part.map_err(missing)?, directory: meta.is_dir() })

@@ -169,6 +169,23 @@ fn the_hosts_files_are_read_only_and_so_is_all_below() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn only_a_path_mounted_as_root_shows_the_private_files_of_the_host() {
+    let world = World::new();
+    let host = world.dir.path().join("host");
+    std::fs::create_dir_all(&host).unwrap();
+    std::fs::write(host.join("key"), "private\n").unwrap();
+    std::fs::set_permissions(host.join("key"), std::fs::Permissions::from_mode(0o600)).unwrap();
+    let mut run = world.run("owners", "cat /plain/key /mapped/key; echo x > /mapped/key");
+    run.config.idmap = Some(IDS);
+    run.config.binds =
+        vec![bind(&host, "/plain", BindKind::Host), bind(&host, "/mapped", BindKind::HostAsRoot)];
+    let (_, said) = run.finish();
+    assert_eq!(said.matches("private").count(), 1, "{said}");
+    assert!(said.contains("Permission denied") && said.contains("Read-only file system"), "{said}");
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn mounts_within_mounts_are_made_in_order() {
     let world = World::new();
     let volume = world.dir.path().join("volumes/v");

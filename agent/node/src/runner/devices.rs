@@ -98,9 +98,9 @@ pub(super) fn collect_surroundings(
                 (in_image(containers, image, &volume.path)?, BindKind::OwnedFiles)
             }
             Source::Image(image) => (in_image(containers, image, &volume.path)?, BindKind::Files),
-            Source::Host(path) if volume.no_links => exact_path(path, volume.write)?,
-            Source::Host(path) if volume.write => {
-                (writable_path(&containers.cell.state(), owner, path)?, BindKind::HostWritable)
+            Source::Host(path) if volume.no_links => exact_path(path, host_kind(volume))?,
+            Source::Host(path) if volume.write || volume.as_root => {
+                (writable_path(&containers.cell.state(), owner, path)?, host_kind(volume))
             }
             Source::Host(path) => (host_path(&containers.cell.state(), owner, path)?, BindKind::Host),
         };
@@ -168,6 +168,14 @@ fn device_access(privileges: &Privileges, device: &Path) -> DeviceAccess {
     let mappings = privileges.device_mappings().filter(|mapping| device.starts_with(mapping.source));
     let letters: String = mappings.map(|mapping| mapping.permissions).collect();
     if letters.is_empty() { DeviceAccess::ALL } else { DeviceAccess::from_letters(&letters) }
+}
+
+fn host_kind(volume: &Volume) -> BindKind {
+    match (volume.write, volume.as_root) {
+        (true, _) => BindKind::HostWritable,
+        (false, true) => BindKind::HostAsRoot,
+        (false, false) => BindKind::Host,
+    }
 }
 
 fn named_volume_kind(volume: &Volume) -> BindKind {
@@ -242,15 +250,15 @@ fn without_links(dir: &Path, path: &str) -> Option<PathBuf> {
 
 /// Resolves a host path that has `no_links` set. A link that appears after the check is harmless: the empty
 /// ledger grants no right to follow it, and the shim follows no links.
-fn exact_path(path: &str, write: bool) -> Result<(PathBuf, BindKind), Failure> {
+fn exact_path(path: &str, kind: BindKind) -> Result<(PathBuf, BindKind), Failure> {
     if Path::new(path).ancestors().any(Path::is_symlink) {
         return Err(lasting(format!(
             "cannot mount {path} of the host: it has a symbolic link, and `no_links` is set"
         )));
     }
-    match write {
-        true => Ok((writable_path(&Ledger::default(), "", path)?, BindKind::HostWritable)),
-        false => Ok((path.into(), BindKind::Host)),
+    match kind {
+        BindKind::Host => Ok((path.into(), kind)),
+        _ => Ok((writable_path(&Ledger::default(), "", path)?, kind)),
     }
 }
 

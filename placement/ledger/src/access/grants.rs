@@ -134,7 +134,7 @@ pub(crate) fn container_rights(container: &Container) -> Vec<String> {
     });
     let devices = privileges.device_mappings().map(|device| format!("{DEVICE}{}", device.source));
     let binds = container.volumes.iter().filter_map(|volume| match &volume.source {
-        Source::Host(path) if volume.write => Some(format!("{HOST_WRITE}{path}")),
+        Source::Host(path) if volume.write || volume.as_root => Some(format!("{HOST_WRITE}{path}")),
         Source::Host(path) => Some(format!("{HOST_PATH}{path}")),
         Source::Nfs(share) => Some(format!("{NFS}{share}")),
         Source::Name(_) | Source::Shared(_) | Source::Tmpfs(_) | Source::Image(_) => None,

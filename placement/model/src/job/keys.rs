@@ -534,6 +534,12 @@ pub(super) static VOLUME: Keys = task_subtable(&[
         "With `host`: the task stays on the node of its first start, even while that node is gone. The empty volume `host-paths` marks the node.",
     ),
     key(
+        "as_root",
+        Form::Flag,
+        "With `host`: a read-only path is treated like a writable one, so the task's root can read all its files. Needs the right `host.write:PATH`.",
+    )
+    .since_level(2),
+    key(
         "no_links",
         Form::Flag,
         "With `host`: the task does not start if the path has a symbolic link. Required in jobs that a task submits.",

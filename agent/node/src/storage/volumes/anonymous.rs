@@ -204,6 +204,7 @@ mod tests {
             source,
             write: false,
             stay: false,
+            as_root: false,
             no_links: false,
             read_only: false,
             of_stack: false,

@@ -196,6 +196,7 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             write: flag("write")?,
             stay: flag("stay")?,
             read_only: flag("read_only")?,
+            as_root: flag("as_root")?,
             no_links: flag("no_links")?,
             of_stack: flag("of_stack")?,
             per_task: flag("per_task")?,
@@ -217,7 +218,7 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
 fn refuse_keys_of_other_sources(table: &Table<'_>, source: &Source) -> Result<(), DocumentError> {
     let refuse = |keys: &[&str], hint: &str| table.refuse(keys, "is not for this kind of volume", hint);
     if !matches!(source, Source::Host(_)) {
-        refuse(&["write", "stay", "no_links"], "it is for `host`")?;
+        refuse(&["write", "stay", "as_root", "no_links"], "it is for `host`")?;
     }
     if !matches!(source, Source::Name(_) | Source::Nfs(_)) {
         refuse(&["read_only"], "only a volume with `name` or `nfs` can have this key")?;
