@@ -3,3 +3,4 @@
 pub(crate) mod compose_file;
 pub(crate) mod configuration;
 pub(crate) mod files;
+pub(crate) mod question;

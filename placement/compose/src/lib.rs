@@ -60,6 +60,10 @@ pub trait Disk {
     fn read_secret(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
         self.read(path).map(Some)
     }
+    /// Returns where a mounted path is on a node, if the stack runs in place. Otherwise the path is copied.
+    fn in_place(&self, _path: &Path, _is_written: bool) -> Option<InPlace> {
+        None
+    }
     /// Reads a file. Must fail if the file is too large to be a configuration file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     /// Returns whether `path` is a directory, or `None` if it does not exist.
@@ -75,6 +79,16 @@ pub trait Disk {
     /// Returns the `NAME@DIGEST` of an image that contains a file or directory at `target`. If no such image
     /// exists yet, the new one is called `name`.
     fn image(&self, path: &Path, target: &str, name: &str) -> io::Result<String>;
+}
+
+/// A relative path that is mounted from a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InPlace {
+    pub node: String,
+    /// The absolute path on that node.
+    pub path: String,
+    /// Whether the path is known not to exist. Only a client on that node can tell.
+    pub is_missing: bool,
 }
 
 /// What a text file contains.

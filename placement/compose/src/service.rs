@@ -60,6 +60,8 @@ pub(crate) struct Service<'a> {
     ports: BTreeSet<u16>,
     /// The covey names of the volumes that the service can share.
     pub(crate) volumes: BTreeSet<String>,
+    /// The node from which the service mounts relative paths in place.
+    folder_node: Option<String>,
     /// Whether another service depends on this one. `must_succeed` means that the other service also waits
     /// for it to finish.
     pub(crate) is_needed: bool,
@@ -148,6 +150,7 @@ impl<'a> Service<'a> {
             published: Vec::new(),
             ports: BTreeSet::new(),
             volumes: BTreeSet::new(),
+            folder_node: None,
             is_needed: false,
             must_succeed: false,
         };
@@ -267,6 +270,10 @@ impl<'a> Service<'a> {
         let own: Vec<&Node> =
             [project.top, node].into_iter().filter_map(|node| node.get("x-covey")).collect();
         own.iter().try_for_each(|keys| self.override_keys(&mut Vec::new(), keys))?;
+        // This follows `x-covey`, whose `require` replaces the whole list.
+        if let Some(name) = self.folder_node.take() {
+            self.push(&["require"], format!("node={name}"), &node.at);
+        }
         self.traefik_domains(project)?;
         self.finish_ports(project)?;
         self.allow_new_privileges_by_default();

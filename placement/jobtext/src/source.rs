@@ -11,8 +11,8 @@ use api::{
     calls::MAX_SOURCE_BYTES,
     documents::sources::{SourceFile, VariableOrigin, Variables},
 };
-use compose::{Content, Disk, Facts, Input, Message, Stack, clean_path};
-use ledger::stacks::Edit;
+use compose::{Content, Disk, Facts, InPlace, Input, Message, Stack, clean_path};
+use ledger::stacks::{Edit, NodeFolder};
 use model::error::{ErrorCode, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -39,6 +39,9 @@ pub struct Recorded {
     pub is_directory: BTreeMap<String, Option<bool>>,
     /// The mounted files, by their [`mount_key`].
     pub mounts: BTreeMap<String, Mounted>,
+    /// The folder of the main file, if the stack runs in place.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub folder: Option<NodeFolder>,
     /// The effects of `--set`.
     pub overrides: Vec<Edit>,
     /// Whether this record is not enough to get the same jobs as the client did.
@@ -58,6 +61,12 @@ pub enum Mounted {
 /// Identifies a mount in [`Recorded::mounts`].
 pub fn mount_key(path: &str, target: &str) -> String {
     format!("{path}:{target}")
+}
+
+/// Returns where a path that is relative to the main file is on the node.
+pub fn place_in(folder: &NodeFolder, path: &str) -> InPlace {
+    let path = clean_path(&Path::new(&folder.path).join(path)).to_string_lossy().replace('\\', "/");
+    InPlace { node: folder.node.clone(), path, is_missing: false }
 }
 
 /// Returns the name under which a file is kept with the variables.
@@ -173,6 +182,10 @@ impl Disk for Replay<'_> {
         true
     }
 
+    fn in_place(&self, path: &Path, _: bool) -> Option<InPlace> {
+        self.recorded.folder.as_ref().map(|folder| place_in(folder, &Self::key(path)))
+    }
+
     fn read_as(&self, path: &Path, content: Content) -> io::Result<Vec<u8>> {
         match content {
             Content::Compose => self.read(path),
@@ -247,6 +260,30 @@ mod tests {
         let stack = convert("{ image: 'app:${TAG}', env_file: app.env }", &values).unwrap();
         let task = &stack.jobs[0].document["task"];
         assert_eq!((&task["image"], &task["env"]), (&json!("app:7"), &json!({"A": "1", "B": "3"})));
+    }
+
+    #[test]
+    fn a_stack_in_place_mounts_the_paths_of_its_node_and_stays_there() {
+        let text = "services:
+          db: { image: pg, volumes: ['./data:/data', '../keys:/keys:ro'], x-covey: { require: [disk=ssd] } }
+          web: { image: app }";
+        let beside = ["compose.override.yml", "compose.override.yaml"].map(|path| (path.to_owned(), None));
+        let recorded = Recorded {
+            project: "shop".into(),
+            named: vec!["compose.yaml".into()],
+            files: [("compose.yaml".to_owned(), text.to_owned())].into(),
+            is_directory: beside.into(),
+            folder: Some(NodeFolder { node: "h2".into(), path: "/srv/shop".into() }),
+            ..Recorded::default()
+        };
+        let stack = recorded.convert(&Variables::new(), &Facts::default()).unwrap();
+        let volumes = json!([
+            {"host": "/srv/shop/data", "path": "/data", "stay": true, "write": true},
+            {"host": "/srv/keys", "path": "/keys", "stay": true, "as_root": true},
+        ]);
+        assert_eq!(stack.jobs[0].document["task"]["volumes"], volumes);
+        assert_eq!(stack.jobs[0].document["require"], json!(["disk=ssd", "node=h2"]));
+        assert!(stack.jobs[1].document["require"].is_null());
     }
 
     #[test]

@@ -51,6 +51,18 @@ pub struct Source {
     /// The names of the images that the stack builds.
     #[serde(default)]
     pub builds: BTreeSet<String>,
+    /// Set if the stack runs in place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<NodeFolder>,
+}
+
+/// The folder from which a stack mounts its relative paths after `covey up --in-place`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeFolder {
+    /// The name of the node.
+    pub node: String,
+    /// The absolute path of the folder that has the main Compose file.
+    pub path: String,
 }
 
 /// What has made a release.

@@ -32,7 +32,7 @@ use crate::{
 };
 pub use crate::{
     jobs::update::Failure,
-    new_release::{Edit, NewRelease, NewSecret, ReleaseKind, Source},
+    new_release::{Edit, NewRelease, NewSecret, NodeFolder, ReleaseKind, Source},
 };
 
 /// Stacks are named like jobs: by an owner and a name.
@@ -49,12 +49,15 @@ pub const VARIABLES_SUFFIX: &str = ".covey-variables";
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stack {
-    /// Oldest first. Empty if the stack was removed, and its variables are kept for its volumes.
+    /// Oldest first. Empty if the stack was removed, and its variables are kept for its volumes or its folder.
     pub releases: Vec<Release>,
     /// The definitions that the releases refer to, by their hashes.
     definitions: BTreeMap<String, Definition>,
     /// The sources that the releases refer to, by their hashes.
     sources: BTreeMap<String, Source>,
+    /// The folder in which the stack ran when it was last removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    left_folder: Option<NodeFolder>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     unknown_fields: UnknownFields,
@@ -200,6 +203,12 @@ impl Stack {
         self.sources.get(release.source.as_ref()?)
     }
 
+    /// The folder in which the stack runs in place, or ran before it was removed.
+    pub fn folder(&self) -> Option<&NodeFolder> {
+        let source = self.current().and_then(|release| self.source(release));
+        source.map_or(self.left_folder.as_ref(), |source| source.folder.as_ref())
+    }
+
     /// Returns `None` if the release lacks the job, or if the job had already shrunk to a summary.
     pub fn definition(&self, release: &Release, job: &str) -> Option<&Definition> {
         self.definitions.get(&release.jobs.get(job)?.definition)
@@ -222,7 +231,8 @@ impl Stack {
         let releases: u64 = self.releases.iter().map(of_release).sum();
         let definitions: usize = self.definitions.values().map(|it| it.document.charged_bytes).sum();
         let sources: usize = self.sources.values().map(|source| source.json.len()).sum();
-        releases + (definitions + sources) as u64
+        let folder = self.left_folder.as_ref().map_or(0, |folder| RECORD_BYTES + folder.path.len() as u64);
+        releases + folder + (definitions + sources) as u64
     }
 
     /// Adds a release, and forgets the oldest ones. The last release that was done always stays.
@@ -369,7 +379,8 @@ impl Ledger {
     }
 
     /// Forgets the releases of the stacks that have no jobs left. Their variables stay for as long as their volumes do,
-    /// because the data is useless without the password of its database.
+    /// because the data is useless without the password of its database. A stack that ran in place keeps its folder and its
+    /// variables, because covey never deletes the data in that folder.
     pub(crate) fn forget_removed_stacks(&mut self) {
         for (key, stack) in &self.stacks.clone() {
             let latest = stack.latest().into_iter().flat_map(|release| release.jobs.keys());
@@ -378,11 +389,12 @@ impl Ledger {
                 continue;
             }
             let mut volumes = self.volumes.iter().filter(|(volume, _)| volume.job.owner == key.owner);
-            if !volumes.any(|(_, record)| record.stack.as_ref() == Some(&key.name)) {
+            let left_folder = stack.folder().cloned();
+            if left_folder.is_none() && !volumes.any(|(_, record)| record.stack.as_ref() == Some(&key.name)) {
                 self.stacks.remove(key);
                 self.secrets.remove(&variables_secret(key));
             } else if !stack.releases.is_empty() {
-                self.stacks.insert(key.clone(), Arc::default());
+                self.stacks.insert(key.clone(), Arc::new(Stack { left_folder, ..Stack::default() }));
             }
         }
     }

@@ -351,8 +351,10 @@ mod tests {
         assert!(written("ann", &dir.join("new/below")).unwrap().is_dir());
         let in_layer = ["/new/below", "/link", "/link/passwd"].map(|path| without_links(&dir, path));
         assert_eq!(in_layer, [Some(dir.join("new/below")), None, None]);
-        let exact =
-            |path: PathBuf| [false, true].map(|write| exact_path(path.to_str().unwrap(), write).is_ok());
+        let exact = |path: PathBuf| {
+            [BindKind::Host, BindKind::HostWritable]
+                .map(|kind| exact_path(path.to_str().unwrap(), kind).is_ok())
+        };
         assert_eq!([link.join("ssl"), dir.join("new")].map(exact), [[false; 2], [true; 2]]);
         assert_eq!(mounted("ann", &dir), Some(dir));
     }

@@ -80,6 +80,7 @@ impl ReadHandler for calls::ShowSource {
     fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
         let key = cx.key(&self.stack);
         let principal = cx.stamp.principal.clone();
+        let asked_node = cx.stamp.node.map(|node| cx.cell.name(node));
         Query::from_ledger(move |seen, _| {
             let ledger = &seen.ledger;
             check_access(ledger, &principal, &key)?;
@@ -91,6 +92,8 @@ impl ReadHandler for calls::ShowSource {
                 read: number_of_latest(&stack),
                 files: recorded.unwrap_or_default().source_files(),
                 edits: current.map(|release| ledger.edits_since(&key, &stack, release)).unwrap_or_default(),
+                folder: stack.folder().cloned(),
+                asked_node,
                 user: principal.name().to_owned(),
                 other_owners: other_owners(ledger, &principal, &key),
                 has_releases: ledger.has_releases(),

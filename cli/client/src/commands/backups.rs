@@ -16,10 +16,11 @@ use wire::snapshot::{CellSnapshot, MAX_SNAPSHOT_BYTES, SavedSecret};
 use super::access::secrets::first_line;
 use crate::{
     args::backups::{Restore, Save, Snapshot, Source},
-    commands::{access::secrets, cell::recovery::confirm},
+    commands::access::secrets,
     document,
     failure::Failure,
     input::files::{new_file::NewFile, snapshot_file},
+    input::question::confirm,
     output::{self, Output, printable},
     session::Session,
 };

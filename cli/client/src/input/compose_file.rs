@@ -3,6 +3,7 @@
 
 mod architecture;
 mod disk;
+mod in_place;
 pub(crate) mod lookup;
 mod record;
 pub(crate) mod stored;
@@ -164,8 +165,11 @@ pub(crate) async fn read(
     }
     // Validate the files before building anything. Skip `domain` for now, because its port may come from the
     // image.
-    let mut converter = Converter::new(input, &disk, request.owner, purpose, session).await?;
-    let offered = converter.convert(&facts)?;
+    let mut converter = Converter::new(input, &disk, request, purpose, session).await?;
+    // The option also helps if the conversion fails because it cannot read a folder.
+    let offered = converter.convert(&facts);
+    converter.site.mention_option();
+    let offered = offered?;
     if purpose == Purpose::Run {
         offered.check_size()?;
     }
@@ -176,6 +180,9 @@ pub(crate) async fn read(
     let jobs = match cell {
         Ok((jobs, _)) => {
             check_names(&draft, &jobs)?;
+            if purpose == Purpose::Run {
+                converter.site.check(&draft, owner, request.options.yes, session).await?;
+            }
             disk.match_architecture(session).await?;
             if draft.has_node_paths() {
                 facts.other_jobs = jobs_of_other_stacks(&draft, &jobs, session).await?;

@@ -157,7 +157,11 @@ impl Bounded for Box<ReleaseInputs> {
         stack.check("stack", MAX_NAME)?;
         message.check("message", MAX_MESSAGE_BYTES)?;
         commit.check("commit", MAX_HASH)?;
-        if let Some(Source { json, builds }) = source {
+        if let Some(Source { json, builds, folder }) = source {
+            if let Some(folder) = folder {
+                folder.node.check("folder", MAX_LABEL)?;
+                folder.path.check("folder", MAX_PATH)?;
+            }
             check_limit("source", json.len(), "bytes", MAX_JSON_BYTES)?;
             builds.check("builds", Texts { count: MAX_JOBS, bytes: MAX_IMAGE })?;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ledger::stacks::Edit;
+use ledger::stacks::{Edit, NodeFolder};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,10 @@ pub struct StackSource {
     pub files: Vec<SourceFile>,
     /// How the jobs differ from what the files describe.
     pub edits: Vec<Edit>,
+    /// The folder in which the stack runs in place, or ran before it was removed.
+    pub folder: Option<NodeFolder>,
+    /// The name of the node that has received this call.
+    pub asked_node: Option<String>,
     /// The caller's name, as the cell records it with their changes.
     pub user: String,
     /// If the stack does not exist: the other owners who have a stack of this name that the caller may change.

@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::{Project, Service, devices, docker_socket, nfs};
 use crate::{
+    InPlace,
     message::{Place, Result, clean_path},
     units::{self, label, show_size},
     variables::PROJECT_NAME,
@@ -280,11 +281,28 @@ impl Service<'_> {
 
     fn mount_source(&mut self, mount: &Mount<'_>, project: &mut Project<'_>) -> Result {
         match (mount.source, &mount.client_path) {
-            (_, Some(path)) => self.mount_client_path(mount, path, project),
+            (_, Some(path)) => match project.disk.in_place(path, !mount.read_only) {
+                Some(place) => self.mount_in_place(mount, place),
+                None => self.mount_client_path(mount, path, project),
+            },
             (Some(path), None) if mount.is_path => self.mount_host_path(mount, path, project),
             (Some(name), None) => self.named(mount, name, project),
             (None, None) => self.anonymous(mount, mount.target),
         }
+    }
+
+    /// Mounts a relative path from the node that has the stack's folder, with its owners.
+    fn mount_in_place(&mut self, mount: &Mount<'_>, place: InPlace) -> Result {
+        let InPlace { node, path, is_missing } = place;
+        let ending = Path::new(&path).extension().and_then(|ending| ending.to_str());
+        if is_missing && FILE_ENDINGS.split(' ').any(|known| ending == Some(known)) {
+            return Err(mount.at.says(format!("the file {path} does not exist")));
+        }
+        let mut volume = json!({"host": path, "path": mount.target, "stay": true});
+        volume[if mount.read_only { "as_root" } else { "write" }] = true.into();
+        self.push(&["task", "volumes"], volume, mount.at);
+        self.folder_node = Some(node);
+        Ok(())
     }
 
     /// Mounts an anonymous volume, which is private to each task.

@@ -281,7 +281,6 @@ pub struct Volume {
     /// Whether a host path ties the task to the node where it first started, even while that node is gone.
     pub stay: bool,
     /// Whether a read-only host path has the node's user IDs, as a writable one has. This needs the grant for writing.
-    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub as_root: bool,
     /// Whether a host path must be free of symbolic links.
     pub no_links: bool,

@@ -8,8 +8,8 @@ use ledger::{
     VolumeCopy, VolumeStep, VolumeUpdate,
     level::LEVEL_2_1,
     stacks::{
-        Failure, MAX_RELEASES, NewRelease, NewSecret, Outcome, Release, ReleaseKind, ReleaseState,
-        ReleaseStep, Source, Stack, StackKey, variables_secret,
+        Failure, MAX_RELEASES, NewRelease, NewSecret, NodeFolder, Outcome, Release, ReleaseKind,
+        ReleaseState, ReleaseStep, Source, Stack, StackKey, variables_secret,
     },
 };
 use model::{
@@ -77,7 +77,7 @@ pub(crate) fn secret(name: &str, text: &str) -> NewSecret {
 }
 
 pub(crate) fn source(text: &str, builds: &[&str]) -> Source {
-    Source { json: text.into(), builds: names(builds) }
+    Source { json: text.into(), builds: names(builds), folder: None }
 }
 
 fn names(names: &[&str]) -> BTreeSet<String> {
@@ -674,6 +674,21 @@ fn the_variables_of_a_removed_stack_stay_for_as_long_as_its_volumes() {
         }
         assert_eq!(shop.secret(&variables), None);
         assert!(shop.ledger().stacks.is_empty());
+    }
+}
+
+#[test]
+fn a_removed_stack_remembers_its_folder_until_a_release_has_none() {
+    let mut shop = Shop::new();
+    let in_place = NodeFolder { node: "h2".into(), path: "/srv/shop".into() };
+    for folder in [Some(in_place), None] {
+        let source = Some(Source { folder: folder.clone(), ..source("{}", &[]) });
+        shop.release(vec![plain("web", "code:1")], NewRelease { source, ..NewRelease::default() }).unwrap();
+        assert_eq!(shop.stack().folder(), folder.as_ref());
+        shop.apply(Command::Stop { job: key("web"), index: None }).unwrap();
+        shop.apply(Command::Delete { job: key("web") }).unwrap();
+        let left = shop.ledger().stacks.get(&stack_key());
+        assert_eq!(left.map(|stack| stack.folder()), folder.as_ref().map(Some));
     }
 }
 

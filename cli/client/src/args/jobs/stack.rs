@@ -13,6 +13,15 @@ pub(crate) struct ComposeOptions {
     /// Name of the stack [default: `name` in the file, or its directory]
     #[arg(long, value_name = "NAME", help_heading = "Compose files")]
     pub(crate) stack: Option<String>,
+    /// Mount relative paths from this node, as Docker does; the stack remembers this
+    #[arg(long, help_heading = "Compose files")]
+    pub(crate) in_place: bool,
+    /// Go back to copies and volumes after --in-place
+    #[arg(long, conflicts_with = "in_place", help_heading = "Compose files")]
+    pub(crate) no_in_place: bool,
+    /// Do not ask before services switch between a folder and a volume
+    #[arg(long, short, help_heading = "Compose files")]
+    pub(crate) yes: bool,
     /// Include services with this profile; may be repeated
     #[arg(long, value_name = "NAME", help_heading = "Compose files")]
     pub(crate) profile: Vec<String>,
@@ -23,7 +32,11 @@ pub(crate) struct ComposeOptions {
 
 impl ComposeOptions {
     pub(crate) fn is_set(&self) -> bool {
-        self.stack.is_some() || !self.profile.is_empty() || !self.env_file.is_empty()
+        self.in_place
+            || self.no_in_place
+            || self.stack.is_some()
+            || !self.profile.is_empty()
+            || !self.env_file.is_empty()
     }
 }
 

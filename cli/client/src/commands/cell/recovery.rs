@@ -1,7 +1,5 @@
 //! `covey cell recover`.
 
-use std::io::{IsTerminal, Write, stderr, stdin};
-
 use api::{
     Secret, calls,
     documents::cell::recovery::Trusted,
@@ -12,6 +10,7 @@ use model::error::ErrorCode;
 use crate::{
     args::cell::recovery::{Recover, RecoverVerb},
     failure::Failure,
+    input::question::confirm,
     output::{self, printable},
     session::Session,
 };
@@ -51,19 +50,4 @@ async fn recover_cell(call: RecoverCall, yes: bool, session: &Session) -> Result
         confirm("Recover the cell?")?;
     }
     session.show(calls::Recover { options: call }, output::recovered).await
-}
-
-pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
-    if !stdin().is_terminal() {
-        let message = "this needs a confirmation, and there is no terminal to ask on";
-        return Err(Failure::new(ErrorCode::Invalid, message, Some("repeat the command with --yes")));
-    }
-    let mut answer = String::new();
-    write!(stderr(), "{question} [y/N] ")
-        .and_then(|()| stdin().read_line(&mut answer))
-        .map_err(Failure::system("ask for the confirmation"))?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::new(ErrorCode::Interrupted, "it was not confirmed; nothing has changed", None)),
-    }
 }

@@ -71,7 +71,7 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
         }
     } else if args.compose.is_set() {
         return Err(Failure::Arguments(
-            "--stack, --profile and --env-file are only for Compose files".into(),
+            "options such as --stack, --profile and --env-file are only for Compose files".into(),
         ));
     } else if args.overwrite || args.keep_changes || args.message.is_some() {
         return Err(Failure::Arguments(

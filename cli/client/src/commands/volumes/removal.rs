@@ -16,8 +16,8 @@ use serde_json::json;
 
 use crate::{
     args::values::names::{TaskName, VolumeName},
-    commands::cell::recovery::confirm,
     failure::Failure,
+    input::question::confirm,
     output::{self, current_user},
     session::Session,
 };

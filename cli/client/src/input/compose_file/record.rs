@@ -8,14 +8,17 @@ use std::{
 };
 
 use api::documents::sources::{StackVariable, VariableOrigin, Variables};
-use compose::{Content, Disk, clean_path};
+use compose::{Content, Disk, InPlace, clean_path};
 use jobtext::source::{Mounted, Recorded, file_key, mount_key};
 use oci_image::digest::Digest;
 use serde_json::Value;
 
+use super::in_place::Site;
+
 pub(super) struct Recorder<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) folders: &'a Folders,
+    pub(super) site: &'a Site,
     pub(super) stored: &'a Variables,
     /// The files whose stored versions are used even if this machine has them.
     pub(super) kept: &'a BTreeSet<String>,
@@ -79,6 +82,10 @@ impl Recorder<'_> {
 }
 
 impl Disk for Recorder<'_> {
+    fn in_place(&self, path: &Path, is_written: bool) -> Option<InPlace> {
+        self.site.mount(path, &self.folders.portable(path), is_written)
+    }
+
     fn read_as(&self, path: &Path, content: Content) -> io::Result<Vec<u8>> {
         match content {
             Content::Compose => self.read(path),

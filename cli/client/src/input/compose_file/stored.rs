@@ -28,6 +28,7 @@ use super::{
     Purpose, Request,
     disk::RealDisk,
     failure, image_names,
+    in_place::Site,
     record::{Folders, Recorder, Recording},
 };
 use crate::{
@@ -49,6 +50,7 @@ pub(super) struct Converter<'a> {
     input: Input,
     disk: &'a RealDisk,
     folders: Folders,
+    pub(super) site: Site,
     source: StackSource,
     /// The variables as the cell has them.
     stored: Variables,
@@ -98,12 +100,14 @@ impl<'a> Converter<'a> {
     pub(super) async fn new(
         mut input: Input,
         disk: &'a RealDisk,
-        owner: Option<&String>,
+        request: &Request<'_>,
         purpose: Purpose,
         session: &Session,
     ) -> Result<Self, Failure> {
-        let stack =
-            JobName { owner: owner.cloned(), name: compose::stack_name(&input, disk).map_err(failure)? };
+        let stack = JobName {
+            owner: request.owner.cloned(),
+            name: compose::stack_name(&input, disk).map_err(failure)?,
+        };
         let (source, stored) = match read_stored(&stack, session).await {
             Ok(found) => found,
             // covey 2.0.0 does not know these calls.
@@ -130,11 +134,13 @@ impl<'a> Converter<'a> {
         let working = env::current_dir().map_err(Failure::system("find the current directory"))?;
         let folder = input.files.first().and_then(|first| first.parent()).unwrap_or(Path::new(""));
         let folders = Folders { main: clean_path(&working.join(folder)), working };
+        let site = Site::new(request.options, &source, &folders.main, session)?;
         let usable = stored.clone();
         Ok(Converter {
             input,
             disk,
             folders,
+            site,
             source,
             stored,
             usable,
@@ -144,9 +150,11 @@ impl<'a> Converter<'a> {
     }
 
     pub(super) fn convert(&self, facts: &Facts) -> Result<Conversion, Failure> {
+        self.site.forget_mounts();
         let recorder = Recorder {
             disk: self.disk,
             folders: &self.folders,
+            site: &self.site,
             stored: &self.usable,
             kept: &self.kept,
             recording: RefCell::default(),
@@ -155,6 +163,7 @@ impl<'a> Converter<'a> {
         let Recording { mut source, files: mut variables, from_cell } = recorder.recording.into_inner();
         source.project.clone_from(&stack.project);
         source.profiles.clone_from(&self.input.profiles);
+        source.folder.clone_from(&self.site.folder);
         source.named = self.input.files.iter().map(|path| self.folders.portable(path)).collect();
 
         for (name, line) in &stack.file_variables {
@@ -268,7 +277,11 @@ impl<'a> Converter<'a> {
             stack: stack.name.clone(),
             read: Some(self.source.read),
             commit: commit_of(&self.folders.main),
-            source: Some(Source { json: json!(source).to_string().into(), builds: image_names(stack) }),
+            source: Some(Source {
+                json: json!(source).to_string().into(),
+                builds: image_names(stack),
+                folder: self.site.folder.clone(),
+            }),
             variables,
             edits,
             ..ReleaseInputs::default()
