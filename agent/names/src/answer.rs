@@ -137,6 +137,16 @@ impl Lookup<'_> {
         if self.alias(&whole).is_some() {
             return self.resolve(Meaning::Job(whole), labels);
         }
+        // Compose's names may be followed by a network, as in `web.shop_default`.
+        if let Some(stack) = self.task.and_then(|task| task.stack)
+            && let Some((network, start)) = labels.split_last()
+            && stack.has_network(network)
+        {
+            let name = JobName { job: start.join("."), ..whole };
+            if self.alias(&name).is_some() || self.container(&name).is_some() {
+                return self.resolve(Meaning::Job(name), labels);
+            }
+        }
         let reply = self.resolve(Meaning::of(labels, domain, Some(owner)), labels)?;
         // After a negative response for `3.web`, resolvers go through the search list. Peers that wait for
         // each other must not depend on the host's resolver for that.
@@ -211,9 +221,17 @@ impl Lookup<'_> {
         if let Some(job) = self.job(name)? {
             return Ok(Some(self.writer.job(&job, name, self.kind)));
         }
-        let Some(host) = name.as_host_name().filter(|_| self.alias(name).is_none()) else { return Ok(None) };
+        let host = self.container(name).or_else(|| name.as_host_name());
+        let Some(host) = host.filter(|_| self.alias(name).is_none()) else { return Ok(None) };
         let has_task = |job: &JobEntry| job.tasks.iter().any(|task| host.target == Target::Task(task.index));
         Ok(self.job(&host)?.filter(has_task).map(|job| self.writer.job(&job, &host, self.kind)))
+    }
+
+    /// Reads the name as that of a Compose container in the client's stack.
+    fn container(&self, name: &JobName) -> Option<JobName> {
+        let task = self.task.filter(|task| task.owner == name.owner && name.target == Target::Service)?;
+        let (job, index) = task.stack?.container(&name.job)?;
+        Some(JobName { job: job.into(), target: Target::Task(index), ..name.clone() })
     }
 
     /// Finds a job by its alias or its name.

@@ -56,6 +56,38 @@ pub struct Stack {
     pub clients: Vec<Ipv4Addr>,
     /// The aliases, keyed by their lowercase names.
     pub aliases: BTreeMap<String, Alias>,
+    /// The stack's name, which begins the names of Compose's containers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The full names of the clients' networks, such as `shop-default`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<String>,
+}
+
+impl Stack {
+    /// Whether `label` names one of the clients' networks, as `shop_default` does.
+    pub(crate) fn has_network(&self, label: &str) -> bool {
+        self.networks.iter().any(|network| is_same_name(network, label))
+    }
+
+    /// Finds the job and the task index for the name of a Compose container, such as `shop-web-1`.
+    ///
+    /// Compose counts from 1, but `shop-web-1` is also the host name of task 1. So each number keeps its task, and
+    /// the last number stands for task 0.
+    pub(crate) fn container(&self, name: &str) -> Option<(&str, u32)> {
+        let stack = self.name.as_deref()?;
+        let (start, number) = name.rsplit_once(['-', '_'])?;
+        let number: u32 = number.parse().ok()?;
+        let (project, service) = start.split_at_checked(stack.len())?;
+        let alias = self.aliases.get(service.strip_prefix(['-', '_'])?)?;
+        let exists = is_same_name(project, stack) && (1..=alias.count).contains(&number);
+        exists.then(|| (alias.job.as_str(), number % alias.count))
+    }
+}
+
+/// Compares a name of covey's with one of Compose's, which may contain underscores.
+fn is_same_name(one: &str, other: &str) -> bool {
+    one.replace('_', "-") == other.replace('_', "-")
 }
 
 /// The target of an alias.
@@ -63,6 +95,9 @@ pub struct Stack {
 pub struct Alias {
     /// A job of the stack's owner.
     pub job: String,
+    /// The job's count.
+    #[serde(default)]
+    pub count: u32,
     /// Replaces the job's service address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,

@@ -242,15 +242,16 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<(), Error> {
 /// overlayfs limit.
 const MAX_LAYERS: usize = 128;
 const DIRECTORIES: [&str; 4] = ["dev", "etc", "proc", "sys"];
-/// The mount points that are files. The last one marks the layer as complete.
-const FILES: [&str; 3] = ["etc/hostname", "etc/hosts", "etc/resolv.conf"];
+/// The mount points that are files, and the file by which programs recognize a container. The last one marks the
+/// layer as complete.
+const FILES: [&str; 4] = ["etc/hostname", "etc/hosts", "etc/resolv.conf", ".dockerenv"];
 
 impl Store {
     /// Appends the mount point layer to an image's unpacked `layers`, which are ordered topmost first. The
     /// layer is omitted if it cannot be created or the image has too many layers.
     pub fn with_mount_points(&self, mut layers: Vec<PathBuf>) -> Vec<PathBuf> {
         let dir = self.layers().join("mount-points");
-        if (1..MAX_LAYERS).contains(&layers.len()) && (dir.join(FILES[2]).exists() || create(&dir).is_ok()) {
+        if (1..MAX_LAYERS).contains(&layers.len()) && (dir.join(FILES[3]).exists() || create(&dir).is_ok()) {
             layers.push(dir);
         }
         layers
@@ -259,6 +260,10 @@ impl Store {
 
 fn create(dir: &Path) -> io::Result<()> {
     DIRECTORIES.iter().try_for_each(|name| fs::create_dir_all(dir.join(name)))?;
+    match std::os::unix::fs::symlink("/proc/mounts", dir.join("etc/mtab")) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        _ => {}
+    }
     FILES.iter().try_for_each(|name| File::create(dir.join(name)).map(drop))
 }
 
@@ -783,6 +788,10 @@ mod tests {
         assert_eq!([0, 1, MAX_LAYERS].map(|count| with(count).len()), [0, 2, MAX_LAYERS]);
         fs::remove_dir_all(store.layers()).unwrap();
         assert!(with(1)[1].join("etc/hosts").is_file());
+        assert!(with(1)[1].join("etc/mtab").is_symlink());
+        // The layer of covey 2.0.0 lacks this file.
+        fs::remove_file(with(1)[1].join(".dockerenv")).unwrap();
+        assert!(with(1)[1].join(".dockerenv").is_file());
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     net::Ipv4Addr,
     thread,
     time::{Duration, Instant},
@@ -17,8 +18,12 @@ use crate::{
     Networks, conntrack,
     error::Error,
     forwarding, host_socket,
-    links::{self, Link, namespace::Namespace},
+    links::{
+        self, Link,
+        namespace::{Namespace, within},
+    },
     netlink::Socket,
+    nftables::table::loopback_dns,
     settings::gateway,
 };
 
@@ -42,6 +47,13 @@ impl Attachment {
     /// The node's address in the container's block.
     pub fn gateway(&self) -> Ipv4Addr {
         gateway(self.address)
+    }
+}
+
+impl Namespace {
+    /// Lets the container with this address reach the node's DNS responder at 127.0.0.11, as in Docker.
+    pub fn serve_loopback_dns(&self, address: Ipv4Addr) -> io::Result<()> {
+        within(&self.fd, || loopback_dns::write(address))
     }
 }
 

@@ -1,10 +1,10 @@
 //! Access to files in a container's root file system; symbolic links cannot lead out of it.
 
 use std::{
-    fs::File,
-    io::{self, Read as _},
+    fs::{File, Permissions},
+    io::{self, Read as _, Write as _},
     os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd},
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Component, Path},
 };
 
@@ -103,6 +103,19 @@ impl ContainerRoot {
         self.make_dirs(path.parent().unwrap_or(path), owner)?;
         let file = self.open_at(path, OFlag::O_CREAT | OFlag::O_EXCL)?;
         set_owner(file.as_fd(), owner).map(|()| file)
+    }
+
+    /// Replaces the content of a regular file of the image, and lets every user read it. Fails for a link, and for a
+    /// file in a volume or another mount, which must not change.
+    pub(super) fn overwrite(&self, path: &Path, content: &[u8], owner: u32) -> io::Result<()> {
+        let found = File::from(self.open_in_mount(path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?);
+        if !found.metadata()?.is_file() {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        let mut file = File::options().write(true).truncate(true).open(fd_path(&found))?;
+        set_owner(file.as_fd(), owner)?;
+        file.set_permissions(Permissions::from_mode(0o644))?;
+        file.write_all(content)
     }
 
     /// Create the directory `path` and its missing parents.

@@ -82,8 +82,11 @@ fn make_sysfs_writable() -> nix::Result<()> {
     Ok(())
 }
 
-/// Mounts the files in `dir` as the container's `/etc/hosts` and so on, and removes them from the spec. This
+/// Provides the files in `dir` as the container's `/etc/hosts` and so on, and removes them from the spec. This
 /// is done here because the container's root may not have access to `dir`.
+///
+/// The container gets copies in its writable layer, where its changes count towards its disk limit. A file that
+/// cannot be copied there is mounted read-only.
 pub(super) fn make_files(
     spec: &mut Spec,
     dir: &Path,
@@ -94,7 +97,10 @@ pub(super) fn make_files(
     for file in spec.mounts_mut().iter_mut().flat_map(|mounts| mounts.extract_if(.., is_file)) {
         let (Some(source), target) = (file.source(), file.destination()) else { continue };
         let point = container_root.make_file(target, base);
-        let made = point.and_then(|point| DetachedMount::data_file(source)?.attach_to(&point));
+        let made = point.and_then(|point| {
+            let copied = container_root.overwrite(target, &std::fs::read(source)?, base);
+            copied.or_else(|_| DetachedMount::data_file(source)?.attach_to(&point))
+        });
         made.step(format_args!("mount {}", target.display()))?;
     }
     Ok(())

@@ -137,7 +137,7 @@ fn a_container_has_its_own_names() {
         NetworkMode::Private(Ipv4Addr::new(10, 1, 2, 3)),
         None,
     );
-    let script = "cat /etc/hostname /etc/hosts; wc -l < /etc/resolv.conf; touch /etc/hosts";
+    let script = "cat /etc/hostname /etc/hosts; wc -l < /etc/resolv.conf; echo added >> /etc/hosts; tail -n1 /etc/hosts";
     let mut run = world.run("names", script);
     run.input.etc = etc.mounts.clone();
     let resolv_conf = world.layer.join("etc/resolv.conf");
@@ -145,11 +145,12 @@ fn a_container_has_its_own_names() {
     let bundle = run.bundle();
     etc.write().unwrap();
     let running = run.start_in(bundle);
-    running.wait_for("touch: ");
+    running.wait_for("added");
     let expected = "box\n127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n10.1.2.3 box\n";
     let said = running.output();
     assert!(said.starts_with(expected), "{said}");
-    assert!(said.ends_with("touch: /etc/hosts: Read-only file system\n"), "{said}");
+    assert!(said.ends_with("added\n"), "{said}");
+    assert!(!std::fs::read_to_string(&etc.mounts[1].0).unwrap().contains("added"));
     container::remove(&running.bundle).unwrap();
 }
 
@@ -186,7 +187,7 @@ fn links_and_fifos_of_an_image_do_not_lead_its_names_elsewhere() {
     nix::unistd::mkfifo(&world.layer.join("etc/resolv.conf"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let etc =
         EtcFiles::new(world.dir.path().join("links/etc"), "box", NetworkMode::None, Some("dns\n".into()));
-    let script = "cat /inside /etc/resolv.conf; grep -c ' /etc/hosts ro,nosuid,nodev,noexec' /proc/self/mountinfo; echo end";
+    let script = "cat /inside /etc/resolv.conf; grep -c ' /etc/resolv.conf ro,nosuid,nodev,noexec' /proc/self/mountinfo; echo end";
     let mut run = world.run("links", script);
     run.input.etc = etc.mounts.clone();
     let bundle = run.bundle();

@@ -6,6 +6,7 @@ pub(crate) mod compose_keys;
 pub(crate) mod controller;
 pub(crate) mod finish_and_image_check;
 pub(crate) mod freeze;
+pub(crate) mod inside;
 pub(crate) mod job_lifecycle;
 pub(crate) mod strict;
 pub(crate) mod system_job;

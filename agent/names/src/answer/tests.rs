@@ -221,14 +221,18 @@ fn questions_have_these_answers() {
 
 #[test]
 fn aliases_count_only_in_their_stack() {
-    let alias = |address| Alias { job: "web".into(), address };
+    let alias = |address| Alias { job: "web".into(), count: 2, address };
     let aliases = [
         ("my_web", alias(None)),
         ("www.example.com", alias(None)),
         ("host", alias(Some(Ipv4Addr::new(10, 78, 0, 9)))),
     ];
-    let stack =
-        Stack { clients: Vec::new(), aliases: aliases.map(|(name, alias)| (name.into(), alias)).into() };
+    let stack = Stack {
+        clients: Vec::new(),
+        aliases: aliases.map(|(name, alias)| (name.into(), alias)).into(),
+        name: Some("my-shop".into()),
+        networks: vec!["my-shop-default".into()],
+    };
     let within = |name, kind| {
         let task = Some(Task { owner: "ann", stack: Some(&stack), is_internal: false, sites: None });
         match reply(&question(name, kind), Transport::Udp, task, DOMAIN, find) {
@@ -243,6 +247,14 @@ fn aliases_count_only_in_their_stack() {
     assert_eq!(within("_http._tcp.my_web", Rtype::SRV), ask("_http._tcp.web", Rtype::SRV));
     for name in ["1.my_web", "my_web-1", "1.host", "my_web-1.ann.prod.covey.internal"] {
         assert_eq!(within(name, Rtype::A), "A 10.77.0.2", "{name}");
+    }
+    for name in ["my-shop-my_web-1", "my_shop_my_web_1", "my_shop-my_web-1.my_shop_default"] {
+        assert_eq!(within(name, Rtype::A), "A 10.77.0.2", "{name}");
+    }
+    assert_eq!(within("my-shop-my_web-2.ann.prod.covey.internal", Rtype::A), "A 10.77.0.1");
+    assert_eq!(within("my_web.my_shop_default", Rtype::A), ask("web", Rtype::A));
+    for name in ["my-shop-my_web-3", "no-shop-my_web-1", "my_web.other_default", "db.my_shop_default"] {
+        assert_eq!(within(name, Rtype::A), "world", "{name}");
     }
     assert_eq!(within("tasks.my_web", Rtype::A), ask("tasks.web", Rtype::A));
     assert!(within("host", Rtype::A).contains("10.78.0.9"));

@@ -261,11 +261,11 @@ impl Dns {
     /// which they share a network of the owner. Their clients are not filled in.
     fn stacks(&self, services: &LocalServices) -> Stacks {
         let mut stacks: Stacks =
-            services.all_tasks().map(|task| (task.group.clone(), Stack::default())).collect();
+            services.all_tasks().map(|task| (task.group.clone(), empty_stack(&task.group))).collect();
         for service in services.list.iter() {
             let Some(member) = &service.stack else { continue };
             let address = member.node.and_then(|id| self.peers.get(&id)?.blocks.mesh_address());
-            let alias = Alias { job: service.job.name.clone(), address };
+            let alias = Alias { job: service.job.name.clone(), count: service.count, address };
             for (group, stack) in &mut stacks {
                 let is_own = service.groups.iter().any(|other| other.shares_stack(group));
                 let is_shared = service.groups.iter().any(|other| other.shares_network(group));
@@ -403,6 +403,15 @@ fn must_store(written: &LocalServices, services: &LocalServices) -> bool {
 
 /// The aliases that each policy group sees.
 type Stacks = BTreeMap<Arc<Group>, Stack>;
+
+/// Describes a group's stack and networks, without clients or aliases.
+fn empty_stack(group: &Group) -> Stack {
+    let networks = group.networks.iter().map(|network| match &network.stack {
+        Some(stack) => format!("{stack}-{}", network.name),
+        None => network.name.clone(),
+    });
+    Stack { name: group.stack.clone(), networks: networks.collect(), ..Stack::default() }
+}
 
 /// A local task, as the responder knows it.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -71,6 +71,12 @@ impl Containers {
         let attach =
             |address: TaskAddress| self.networks.attach(&run, &mut namespace, address.ip, address.group);
         let attachment = start.address.map(attach).transpose().map_err(failed)?;
+        // Docker, too, has this address only on networks such as those of Compose.
+        if let Some(address) = start.address.filter(|_| start.spec.container.stack.is_some())
+            && let Err(error) = namespace.serve_loopback_dns(address.ip)
+        {
+            tracing::warn!("{run}: cannot provide DNS at 127.0.0.11: {error}");
+        }
         Ok(Wired { namespace: Some(namespace), attachment, shared })
     }
 

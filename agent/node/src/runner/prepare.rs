@@ -266,6 +266,7 @@ fn bundle(
     let image = containers.storage.images.store().image(&digest).map_err(lasting)?;
     let layers = layers(containers, &digest, &start.spec.container, &image.volumes)?;
     let mut env = environment(&image.env, &start.env, &start.ports)?;
+    env.entry("HOSTNAME".to_owned()).or_insert_with(|| start.hostname.clone());
     let identity = containers.identity_binds(start, &mut env)?;
     let args = arguments::command_line(start, &image, &env)?;
     let container = &start.spec.container;

@@ -68,7 +68,7 @@ pub(crate) fn within_others(act: impl Fn() -> io::Result<()>) -> io::Result<()> 
 }
 
 /// Call `act` in a network namespace.
-fn within(namespace: &File, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+pub(crate) fn within(namespace: &File, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let _home = ReturnGuard::new()?;
     setns(namespace, CloneFlags::CLONE_NEWNET)?;
     act()

@@ -120,6 +120,10 @@ pub(crate) fn to_port(port: u16, operator: Operator) -> Rule {
     vec![load(DESTINATION_PORT, Register::Reg1), compare(operator, port.to_be_bytes())]
 }
 
+pub(crate) fn from_port(port: u16) -> Rule {
+    vec![load(SOURCE_PORT, Register::Reg1), compare(Operator::Equal, port.to_be_bytes())]
+}
+
 pub(crate) fn to_ports(ports: &std::ops::RangeInclusive<u16>) -> Rule {
     vec![
         load(DESTINATION_PORT, Register::Reg1),
@@ -192,6 +196,14 @@ pub(crate) fn overwrite(Field { base, offset, length }: Field, address: std::net
     // Write from register 1, and update both the IP checksum at byte 10 and the TCP or UDP checksum.
     let write = [(5, 1), (2, base), (3, offset), (4, length), (6, 1), (7, 10), (8, 1)];
     vec![value(Register::Reg1, address.octets()), other("payload", &write)]
+}
+
+/// Like [`overwrite`], for a port of TCP or UDP.
+pub(crate) fn overwrite_port(Field { base, offset, length }: Field, protocol: i32, port: u16) -> Rule {
+    let checksum_offset = if protocol == libc::IPPROTO_TCP { 16 } else { 6 };
+    // Write from register 1, and update the checksum.
+    let write = [(5, 1), (2, base), (3, offset), (4, length), (6, 1), (7, checksum_offset)];
+    vec![value(Register::Reg1, port.to_be_bytes()), other("payload", &write)]
 }
 
 /// Translate only the port of the destination.

@@ -46,8 +46,11 @@ pub const BACKGROUND_DSCPS: [u8; 2] = [BACKGROUND_DSCP, BALANCED_BACKGROUND_DSCP
 /// The user that the proxy of domains runs as.
 const PROXY_USER: u32 = 65532;
 
-const TCP_AND_UDP: [i32; 2] = [libc::IPPROTO_TCP, libc::IPPROTO_UDP];
-const DNS_PORT: u16 = 53;
+pub(super) const TCP_AND_UDP: [i32; 2] = [libc::IPPROTO_TCP, libc::IPPROTO_UDP];
+pub(super) const DNS_PORT: u16 = 53;
+/// The port of the gateway that gets a container's queries to 127.0.0.11. IANA has not assigned it, and the kernel
+/// never chooses such a low port for a connection.
+pub(super) const LOOPBACK_DNS_PORT: u16 = 60;
 const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::LOCALHOST, 8);
 /// The complete name of the loopback interface.
 pub(super) const LOOPBACK_LINK: &str = "lo\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
@@ -404,17 +407,16 @@ impl Layout {
     fn route_dns(&self, rules: &mut Rules) {
         let Some(resolver) = &self.topology.resolver else { return };
         for number in TCP_AND_UDP {
-            let to_resolver = |server| {
-                let query = joined([
-                    within(DESTINATION, server),
-                    protocol(number),
-                    to_port(DNS_PORT, Operator::Equal),
-                ]);
+            let to_resolver = |server, port| {
+                let query =
+                    joined([within(DESTINATION, server), protocol(number), to_port(port, Operator::Equal)]);
                 joined([query, change_port(resolver.port)])
             };
-            rules.add(Chain::Output, [to_resolver(resolver.addresses)]);
+            rules.add(Chain::Output, [to_resolver(resolver.addresses, DNS_PORT)]);
             for gateway in self.gateways() {
-                rules.add(Chain::Prerouting, [self.sent_by_container(), to_resolver(gateway)]);
+                for port in [DNS_PORT, LOOPBACK_DNS_PORT] {
+                    rules.add(Chain::Prerouting, [self.sent_by_container(), to_resolver(gateway, port)]);
+                }
             }
         }
     }

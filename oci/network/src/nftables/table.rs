@@ -2,6 +2,7 @@
 //! atomic batch.
 
 pub(crate) mod admission;
+pub(crate) mod loopback_dns;
 pub(crate) mod shares;
 
 use std::io;
@@ -279,16 +280,20 @@ impl Table {
     }
 
     fn commit_in(&mut self, family: NetfilterProtoFamily, batch: Batch) -> io::Result<()> {
-        const NFTABLES: u16 = 10;
-        let control = |message| {
-            let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFTABLES);
-            (0, NetfilterMessage::new(header, message))
-        };
-        let mut requests = vec![control(ControlMessage::BatchBegin)];
-        requests.extend(batch.into_iter().map(|(flags, content)| (flags, message(family, content))));
-        requests.push(control(ControlMessage::BatchEnd));
-        self.socket.request(requests).map_err(|refused| refused.source)
+        commit_batch(&mut self.socket, family, batch)
     }
+}
+
+fn commit_batch(socket: &mut Socket, family: NetfilterProtoFamily, batch: Batch) -> io::Result<()> {
+    const NFTABLES: u16 = 10;
+    let control = |message| {
+        let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFTABLES);
+        (0, NetfilterMessage::new(header, message))
+    };
+    let mut requests = vec![control(ControlMessage::BatchBegin)];
+    requests.extend(batch.into_iter().map(|(flags, content)| (flags, message(family, content))));
+    requests.push(control(ControlMessage::BatchEnd));
+    socket.request(requests).map_err(|refused| refused.source)
 }
 
 fn message(family: NetfilterProtoFamily, content: NfTablesMessage) -> NetfilterMessage {

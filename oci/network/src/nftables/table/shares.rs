@@ -19,7 +19,7 @@ use crate::{
         DESTINATION, Rule, SOURCE, Unit, accept, count, discard, faster_than, joined, jump_to, linked, local,
         opens_connection, protocol, to_original_port, to_port, translated, within,
     },
-    nftables::rules::LOOPBACK_LINK,
+    nftables::rules::{DNS_PORT, LOOPBACK_DNS_PORT, LOOPBACK_LINK},
 };
 
 /// How many UDP queries the containers of a share may send to their node in a second. The socket of the DNS
@@ -160,8 +160,10 @@ impl Table {
             writer.chain(chain);
         }
         writer.rule(BASE, [linked(MetaKey::Iifname, links, Operator::NotEqual), accept()]);
-        let is_query = joined([protocol(libc::IPPROTO_UDP), to_port(53, Operator::Equal)]);
-        writer.rule(BASE, [is_query, local(DESTINATION, Operator::Equal), jump_to(QUERIES)]);
+        for port in [DNS_PORT, LOOPBACK_DNS_PORT] {
+            let is_query = joined([protocol(libc::IPPROTO_UDP), to_port(port, Operator::Equal)]);
+            writer.rule(BASE, [is_query, local(DESTINATION, Operator::Equal), jump_to(QUERIES)]);
+        }
         writer.rule(BASE, [opens_connection(), jump_to(CONNECTIONS)]);
         // The node's own programs are not limited, and its containers have their outgoing limits.
         for local_links in [links, LOOPBACK_LINK] {
