@@ -407,6 +407,11 @@ impl NodeView {
         value.or_else(|| (label == "node").then_some(self.name.as_str()))
     }
 
+    /// Whether the node can run the proxy for domains. Its detected labels are unknown until its first report.
+    pub fn may_be_public(&self) -> bool {
+        self.label("public").map_or(self.info.is_none(), |value| value == "true")
+    }
+
     /// Whether the label has this value or one of its aliases.
     pub fn has_label(&self, label: &str, value: &str) -> bool {
         self.label(label).is_some_and(|has| model::image::is_same_value(label, has, value))

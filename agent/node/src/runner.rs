@@ -371,7 +371,9 @@ impl Runner {
                         // All users see the reason, and a command or its output may contain passwords.
                         let shown =
                             if port.is_some() { text.as_str() } else { "its command did not succeed" };
-                        let symptom = Symptom::new(kind.clone(), &format!("a {check} check failed: {shown}"));
+                        let mut symptom =
+                            Symptom::new(kind.clone(), &format!("a {check} check failed: {shown}"));
+                        symptom.set_output(port.is_none().then_some(text.as_str()));
                         node.tell(Event::Run { run, event: RunEvent::NotReadyYet(Some(symptom)) });
                     }
                     let event = match timed_out {

@@ -16,13 +16,15 @@ use api::{
     },
 };
 use estimate::advice::AdviceOptions;
-use model::error::Refusal;
+use jobtext::words::{reword_job, reword_problem, reword_task};
+use model::{error::Refusal, ids::JobKey, problem::Problem};
 use placement::why;
 
 use crate::{
     jobs::{
         forecast::{Question, time_limit},
         locate::existing,
+        sources::words::service_of,
         submit::NewJobs,
     },
     request::{
@@ -33,6 +35,9 @@ use crate::{
         read::{self, Query, ReadHandler, list, no_such_task},
     },
 };
+
+/// How many problems in a list get Compose terms. Each one needs a conversion of its stack.
+const MAX_REWORDED_PROBLEMS: usize = 10;
 
 impl ReadHandler for calls::ExplainJob {
     type State = Examiner;
@@ -46,9 +51,12 @@ impl ReadHandler for calls::ExplainJob {
             let mirrors = mirrors::of_job(core, &job);
             let scaling = core.scaling_status(&job);
             Box::new(move |seen, coverage| {
-                let why = question.why_job(&job, &cell?, &rows, seen, coverage)?;
+                let cell = cell?;
+                let why = question.why_job(&job, &cell, &rows, seen, coverage)?;
                 let may_read = seen.ledger.may_read_job(&question.stamp.principal, &job);
-                Ok(WhyJob { scaling: scaling.filter(|_| may_read), mirrors, ..why })
+                let names =
+                    reachability::missing_public_node(&cell, &job).filter(|_| may_read).map(|it| vec![it]);
+                Ok(WhyJob { scaling: scaling.filter(|_| may_read), mirrors, names, ..why })
             })
         })
         .in_own_thread()
@@ -63,9 +71,21 @@ impl ReadHandler for calls::ExplainJob {
         // Anybody may ask why a job is unreachable, but its domains are private.
         let may_read = cx.ledger().may_read_job(&cx.stamp.principal, &job);
         if may_read && let Some(names) = &mut names {
-            names.extend(reachability::route_problems(examiner, &job, asker).await);
+            // Without a public node, the state of the proxy does not matter.
+            match &explained.names {
+                Some(found) => names.extend(found.iter().cloned()),
+                None => names.extend(reachability::route_problems(examiner, &job, asker).await),
+            }
         }
-        response.map(|why| WhyJob { names, ..why })
+        let mut why = WhyJob { names, ..explained };
+        let version = why.diagnoses.first().map(|diagnosis| diagnosis.version);
+        let has_advice = version.is_some()
+            || why.list.items.iter().any(|task| !task.fixes.is_empty())
+            || why.names.as_ref().is_some_and(|names| !names.is_empty());
+        if has_advice && let Some(service) = Box::pin(service_of(&cx, &job, version)).await {
+            reword_job(&mut why, &service);
+        }
+        response.map(|_| why)
     }
 }
 
@@ -91,6 +111,21 @@ impl ReadHandler for calls::ExplainTask {
         })
         .in_own_thread()
     }
+
+    async fn receive(self, cx: Context<'_>, _: &()) -> Result<Encoded<Self::Response>, Refusal> {
+        let job = cx.key(&self.job);
+        let response = gather::read(&cx, self).await?;
+        let why: Why = response.decode_as()?;
+        let version = why.diagnosis.as_ref().map(|diagnosis| diagnosis.version);
+        if version.is_none() && why.fixes.is_empty() {
+            return Ok(response);
+        }
+        let Some(service) = Box::pin(service_of(&cx, &job, version)).await else { return Ok(response) };
+        response.map(|mut single| {
+            reword_task(&mut single.document, &service);
+            single
+        })
+    }
 }
 
 impl ReadHandler for calls::ListFits {
@@ -107,6 +142,28 @@ impl ReadHandler for calls::ListProblems {
     fn query(self, _: &Context<'_>) -> Query<Self::Response> {
         Query::from_survey(|view| Ok(view.survey.problems(view.may_read)))
     }
+
+    async fn receive(self, cx: Context<'_>, _: &()) -> Result<Encoded<Self::Response>, Refusal> {
+        let response = gather::read(&cx, self).await?;
+        let mut problems = response.decode()?;
+        let mut reworded = 0;
+        for problem in &mut problems.items {
+            if reworded < MAX_REWORDED_PROBLEMS
+                && let Some(job) = job_to_set(problem)
+                && let Some(service) = Box::pin(service_of(&cx, &job, None)).await
+            {
+                reword_problem(problem, &service);
+                reworded += 1;
+            }
+        }
+        if reworded == 0 { Ok(response) } else { response.map(|_| problems) }
+    }
+}
+
+/// Returns the job of a problem for which a `covey set` is suggested.
+fn job_to_set(problem: &Problem) -> Option<JobKey> {
+    let job = JobKey { owner: problem.owner.clone()?, name: problem.job.clone()? };
+    problem.fixes.iter().any(|fix| fix.command.contains("covey set ")).then_some(job)
 }
 
 impl ReadHandler for calls::Predict {

@@ -10,7 +10,7 @@ pub(crate) mod locate;
 mod mirror_notes;
 pub(crate) mod route_secrets;
 mod secrets;
-mod sources;
+pub(crate) mod sources;
 mod start;
 pub(crate) mod submit;
 mod watch;

@@ -21,6 +21,7 @@ mod service;
 mod stack;
 mod units;
 mod variables;
+mod words;
 mod yaml;
 
 use std::{
@@ -35,6 +36,7 @@ pub use self::{
     lookup::{DeclaredService, find_service},
     message::{Message, Place, Source, clean_path},
     stack::{convert, stack_name},
+    words::Advice,
 };
 
 /// The client's files. Paths are as the user wrote them: relative to the working directory, or absolute.
@@ -227,6 +229,10 @@ pub struct Job {
     pub place: Place,
     /// The source location of each part of the document, keyed by paths such as `task.volumes.2`.
     places: BTreeMap<String, Place>,
+    /// The dotted keys that `x-covey` has set.
+    extended: BTreeSet<String>,
+    /// The name of the service in the file.
+    service_name: String,
 }
 
 /// How to build the image of a job.

@@ -142,6 +142,7 @@ impl<'a> Service<'a> {
                 name: job,
                 service: name.into(),
                 place: node.at.clone(),
+                service_name: name.to_owned(),
                 ..Job::default()
             },
             aliases: BTreeMap::from([(name.to_lowercase(), node.at.clone())]),
@@ -306,6 +307,9 @@ impl<'a> Service<'a> {
     fn override_keys<'n>(&mut self, path: &mut Vec<&'n str>, keys: &'n Node) -> Result {
         for (key, node) in keys.entries()? {
             path.push(key);
+            if !matches!(node.data, Data::Map(_)) {
+                self.job.extended.insert(path.join("."));
+            }
             if path[..] == ["domain"] {
                 // `route_domains` turns a single route into a list.
                 let is_list = matches!(node.data, Data::List(_));
@@ -558,6 +562,13 @@ const IMPOSSIBLE: [(&str, &str); 5] = [
     ("provider models", "run it as a service with an `image`"),
 ];
 
+/// The keys to suggest for a misspelled one.
+const COMMON_KEYS: &str = "build cap_add cap_drop command configs container_name cpus depends_on deploy devices dns \
+    entrypoint env_file environment expose extends extra_hosts group_add healthcheck hostname image init labels links \
+    logging mem_limit mem_reservation network_mode networks platform ports privileged profiles pull_policy read_only \
+    restart secrets security_opt shm_size stdin_open stop_grace_period stop_signal sysctls tmpfs tty ulimits user \
+    volumes volumes_from working_dir";
+
 /// Returns a note for a key that has no effect, or `None` if its value matches what covey does anyway.
 ///
 /// # Errors
@@ -569,7 +580,14 @@ fn check_unsupported_key(key: &str, node: &Node) -> Result<Option<Message>> {
     let is_usual = matches!(node.as_text(), Some("false" | "" | "private" | "runc"));
     match (find(&NO_EFFECT), find(&IMPOSSIBLE)) {
         (None, None) => {
-            let hint = "check the spelling; keys of a job file belong below `x-covey:`";
+            let distance = |known: &&str| strsim::osa_distance(key, known);
+            let alike = COMMON_KEYS.split_whitespace().filter(|known| known.len().abs_diff(key.len()) <= 2);
+            let nearest = alike.min_by_key(distance);
+            let hint =
+                match nearest.filter(|known| distance(known) <= 2 && distance(known) * 3 <= known.len()) {
+                    Some(known) => format!("did you mean `{known}`?"),
+                    None => "check the spelling; keys of a job file belong below `x-covey:`".to_owned(),
+                };
             node.at.refuse(format!("`{key}` is not a key of a Compose service"), hint)
         }
         _ if is_usual => Ok(None),

@@ -19,6 +19,7 @@ pub mod source;
 mod spans;
 pub mod stack;
 pub mod toml;
+pub mod words;
 
 pub use self::{
     error::{JobFileError, MAX_SIZE},

@@ -50,8 +50,9 @@ pub fn check(stack: &Stack, counts: impl Fn(&str) -> bool) -> Result<(), Vec<Job
             PathSegment::Index(index) => index.to_string(),
         };
         let path: Vec<String> = error.path.iter().map(step).collect();
-        let message = format!("as the job {}: {}", job.name, error.message);
-        path.first().is_none_or(|key| counts(key)).then(|| error_at(job.place_of(&path), message, error.hint))
+        let message = format!("{}: {}", job.name_key(&path.join(".")), job.reword(&error.message));
+        let hint = error.hint.map(|hint| job.reword(&hint));
+        path.first().is_none_or(|key| counts(key)).then(|| error_at(job.place_of(&path), message, hint))
     };
     let errors: Vec<JobFileError> = stack.jobs.iter().filter_map(invalid).take(MAX_ERRORS).collect();
     if errors.is_empty() { Ok(()) } else { Err(errors) }

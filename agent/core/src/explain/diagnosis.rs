@@ -37,6 +37,8 @@ const ADVICE_COST: u32 = 90;
 struct Evidence {
     symptom: SymptomKind,
     cause: String,
+    /// The command of a failed check, and its output.
+    output: Option<String>,
     overdue: bool,
     index: u32,
     version: Version,
@@ -67,6 +69,9 @@ pub fn diagnose(
     };
     let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
     let case = Case { cell, wanted, record: &wanted.record, asker, name };
+    if let Some(diagnosis) = rows.iter().zip(whys).find_map(|(row, why)| case.missing_secret(row, why)) {
+        return vec![diagnosis];
+    }
     let mut seen: Vec<Evidence> = Vec::new();
     let mut diagnoses: Vec<Diagnosis> = Vec::new();
     for (row, why) in rows.iter().zip(whys) {
@@ -92,8 +97,8 @@ pub fn diagnose(
 
 impl Evidence {
     fn new(symptom: &Symptom, index: u32, version: Version, stage: FailureStage) -> Evidence {
-        let Symptom { kind, cause, overdue } = symptom.clone();
-        Evidence { symptom: kind, cause, overdue, index, version, stage }
+        let Symptom { kind, cause, output, overdue } = symptom.clone();
+        Evidence { symptom: kind, cause, output, overdue, index, version, stage }
     }
 
     /// Causes may contain a task's address, so they are compared only for crashes.
@@ -105,6 +110,30 @@ impl Evidence {
 }
 
 impl Case<'_> {
+    /// A node waits for a missing secret for ever, so only a user can end that wait.
+    fn missing_secret(&self, row: &TaskRow, why: &Why) -> Option<Diagnosis> {
+        let reason = why.reason.as_ref().filter(|_| !matches!(row.state, State::Running | State::Failed))?;
+        let job = self.wanted.job.as_ref().ok()?;
+        let names = job.template(row.key.index).container.files.secret_names();
+        let mut secrets =
+            names.into_iter().filter(|name| reason.contains(*name)).map(|name| self.wanted.key.sibling(name));
+        let secret = secrets.find(|secret| self.cell.ledger.secrets.get(secret).is_none())?;
+        let name = if secret.owner == self.asker { secret.name.clone() } else { secret.to_string() };
+        let command = format!("covey secret set {name} < FILE");
+        let text = "set the secret; the task then starts by itself".to_owned();
+        Some(Diagnosis {
+            kind: FailureKind::MissingSecret.into(),
+            cause: reason.clone(),
+            place: None,
+            indexes: vec![row.key.index],
+            condition: why.condition.clone(),
+            version: row.version.number,
+            stage: FailureStage::Current.into(),
+            persistent: true,
+            fixes: vec![Fix { command, text, cost: CORRECTION_COST }],
+        })
+    }
+
     fn of_successor(&self, row: &TaskRow) -> Option<Evidence> {
         let copy = row.report.as_ref()?;
         let next = copy.successor.as_ref().filter(|next| next.version == self.record.version)?;
@@ -164,6 +193,7 @@ impl Case<'_> {
         let failed = self.record.versions.iter().find(|it| it.version == evidence.version)?;
         let job = failed.job()?;
         let mut cause = evidence.cause.clone();
+        cause.extend(evidence.output.iter().map(|output| format!(": {output}")));
         let mut fixes = Vec::new();
         let mut correction = corrections::correct(&evidence.symptom, &job.task);
         if evidence.symptom == SymptomKind::OutOfMemory {
@@ -205,6 +235,7 @@ impl Case<'_> {
         Some(Diagnosis {
             kind: FailureKind::of(&evidence.symptom).into(),
             cause,
+            place: None,
             indexes: vec![evidence.index],
             condition: why.condition.clone(),
             version: evidence.version.number,
@@ -311,6 +342,14 @@ impl Case<'_> {
         let has_finished =
             evidence.stage == FailureStage::Current && row.exit.as_ref().is_some_and(|exit| exit.success());
         let name = &self.name;
+        // A shell exits with code 127 if it cannot find a program.
+        let cannot_run =
+            |output: &String| output.contains("` exited with code 127") || output.contains("` was not run");
+        if evidence.output.as_ref().is_some_and(cannot_run) {
+            let text =
+                "make the check use a program that the image has, or add the program to the image".to_owned();
+            return Fix { command: String::new(), text, cost: ADVICE_COST };
+        }
         let (command, text) = match evidence.symptom {
             SymptomKind::OnlyLocalhost => (String::new(), "make the program listen on 0.0.0.0"),
             _ if evidence.stage == FailureStage::RolledBack => (
@@ -327,9 +366,10 @@ impl Case<'_> {
                 "a service must keep running: if the program is meant to finish, run it with kind = \"batch\" \
                  (in a Compose file, restart: \"no\"); if it starts a daemon, make it stay in the foreground",
             ),
-            // The output of a check's command is not in the log. It is recorded once the check has failed for good.
+            // The output of a check's command is not in the log. If the symptom lacks it, an event has it.
             SymptomKind::FailedCheck { check, .. }
                 if evidence.overdue
+                    && evidence.output.is_none()
                     && corrections::checked_port(job.template(evidence.index), check).is_none() =>
             {
                 (format!("covey report events {name}"), "read the output of the failed check")

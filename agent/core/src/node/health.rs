@@ -212,17 +212,19 @@ impl NodeCore {
         }
         state.good = Some(false);
         let failed = format!("{} {check} checks failed in a row", state.failed);
+        let is_command = matches!(health.probe, Probe::Command { .. });
+        let output = is_command.then_some(text);
         let text = format!("{failed}: {text}");
         // Reasons are visible to all users, so omit the command and its output, which may contain passwords.
-        let reason = match health.probe {
-            Probe::Command { .. } => match timeout {
-                Some(timeout) => format!("{failed}: {timeout}; `covey report events` has the output"),
-                None => format!("{failed}: `covey report events` has the output"),
-            },
-            Probe::Http { .. } | Probe::Tcp { .. } => text.clone(),
+        let cause = match timeout {
+            Some(timeout) => format!("{failed}: {timeout}"),
+            None if is_command => failed,
+            None => text.clone(),
         };
+        let reason = if is_command { format!("{cause}; `covey why` has the output") } else { cause.clone() };
         self.dirty.insert(copy.key);
-        let mut symptom = Symptom::new(kind, &reason);
+        let mut symptom = Symptom::new(kind, &cause);
+        symptom.set_output(output);
         if check == Check::Ready {
             symptom.overdue = true;
             self.set_failure(copy, &format!("{NOT_READY_PREFIX}{reason}"), Some(symptom));

@@ -19,6 +19,7 @@ use model::{
     job::Template,
     problem::{Problem, ProblemKind},
 };
+use placement::forecast::Forecast;
 use wire::{
     diagnosis::{FailedPort, NodeDiagnosis, RefusedConnection},
     peer_request::ask,
@@ -64,6 +65,15 @@ pub(crate) async fn problems(
         problems.extend(node_problems(service, &nodes));
     }
     Some(problems)
+}
+
+/// Reports that a job has a domain, but that no node can serve it.
+pub(super) fn missing_public_node(cell: &Forecast, job: &JobKey) -> Option<NameProblem> {
+    let has_domain = cell.ledger.jobs.get(job)?.stored().has_domain();
+    let text = "no proxy serves the job's domains, because the cell has no public node";
+    let hint = "an admin can run `covey node label NODE public=true` for each node that they point to";
+    let has_public_node = cell.view.nodes.values().any(|node| node.may_be_public());
+    (has_domain && !has_public_node).then(|| problem(text.to_owned(), hint.to_owned()))
 }
 
 /// Finds the job's routes on which the proxy gets no responses, and reports a missing proxy.

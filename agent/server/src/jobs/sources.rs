@@ -4,6 +4,7 @@
 mod history;
 mod release;
 pub(crate) mod seal;
+pub(crate) mod words;
 
 use agent_images::Images;
 use agent_member::secrets;

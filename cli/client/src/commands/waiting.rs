@@ -108,6 +108,11 @@ impl Waiter {
         self.display.clear();
     }
 
+    /// Prints a text without disturbing the progress display.
+    pub(crate) fn note(&self, text: &str) {
+        self.display.note(text);
+    }
+
     /// The time since the wait began.
     pub(crate) fn elapsed(&self) -> Duration {
         self.began.elapsed()

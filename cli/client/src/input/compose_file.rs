@@ -103,14 +103,8 @@ impl Places {
     /// Prefixes a refusal from the cell with a file and line, if it names one of the stack's ports, domains
     /// or jobs.
     pub(crate) fn add_to(&self, failure: Failure) -> Failure {
-        let Failure::Refused(mut refusal) = failure else { return failure };
-        let documents: Vec<&Value> = self.0.iter().map(|job| &job.document).collect();
-        if let Some(blamed) = jobtext::blame::refused_key(&documents, &refusal) {
-            let place = self.0[blamed.job].place_of(&blamed.path);
-            refusal.message =
-                format!("{}:{}: {}", place.source.path.display(), place.line(), refusal.message);
-        }
-        refusal.into()
+        let Failure::Refused(refusal) = failure else { return failure };
+        jobtext::words::reword_refusal(refusal, &self.0).into()
     }
 }
 

@@ -39,6 +39,9 @@ pub struct Diagnosis {
     pub kind: OpenEnum<FailureKind>,
     /// A description of the cause.
     pub cause: String,
+    /// The service, key and line in the Compose file, if the job's stack has a source that the user may read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub place: Option<String>,
     /// The tasks that fail in this way.
     pub indexes: Vec<u32>,
     /// The current condition of the first of these tasks.
@@ -69,6 +72,7 @@ pub enum FailureKind {
     FailedCheck,
     OtherPort,
     FailedPull,
+    MissingSecret,
 }
 
 impl FailureKind {

@@ -10,6 +10,7 @@ mod paths;
 mod real_files;
 mod sidecars;
 mod variables;
+mod words;
 
 use std::{collections::BTreeSet, io, path::Path};
 

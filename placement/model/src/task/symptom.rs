@@ -19,6 +19,10 @@ pub struct Symptom {
     pub kind: SymptomKind,
     /// Describes the failure, without the task's state or the time of its next start.
     pub cause: String,
+    /// The command of a failed check, and its last line of output. They may contain passwords, so only users who may read
+    /// the job see them. The ledger stores this only from the level of 2.1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<String>,
     /// The task keeps running, and has used up its time to become ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub overdue: bool,
@@ -71,9 +75,14 @@ pub enum PullFailure {
 impl Symptom {
     /// Returns a symptom of limited size. It is boxed because most reports have none.
     pub fn new(kind: SymptomKind, cause: &str) -> Box<Symptom> {
-        let mut symptom = Box::new(Symptom { kind, cause: cause.into(), overdue: false });
+        let mut symptom = Box::new(Symptom { kind, cause: cause.into(), output: None, overdue: false });
         symptom.truncate(MAX_TEXT_BYTES);
         symptom
+    }
+
+    /// Sets or removes the output, and limits its size.
+    pub fn set_output(&mut self, output: Option<&str>) {
+        self.output = output.map(|text| truncate(text.to_owned(), MAX_TEXT_BYTES));
     }
 
     /// Describes an exit, if the task has caused it.
@@ -85,6 +94,9 @@ impl Symptom {
     pub fn truncate(&mut self, max_bytes: usize) {
         let shorten = |text: &mut String| *text = truncate(std::mem::take(text), max_bytes);
         shorten(&mut self.cause);
+        if let Some(output) = &mut self.output {
+            shorten(output);
+        }
         match &mut self.kind {
             SymptomKind::MissingProgram { program, similar } => {
                 shorten(program);

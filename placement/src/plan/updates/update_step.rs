@@ -502,7 +502,7 @@ fn failed_tasks(
             index: key.index,
             times,
             why: why.into(),
-            symptom,
+            symptom: if cell.intent.has_releases { symptom } else { without_output(symptom) },
         };
         let restart_at = wanted.restart_at(task.index);
         let retries = job.update.retries;
@@ -571,7 +571,15 @@ fn waiting_reason(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> StuckTas
     let has_waited_for_conversion =
         wanted.may_convert_until_deadline() && report.is_some_and(|report| report.healthy == Some(false));
     let reason = if has_waited_for_conversion { Some(with_conversion_advice(reason)) } else { reason };
-    StuckTask { name: wanted.key.name.clone(), index: task.index, reason, symptom }
+    StuckTask { name: wanted.key.name.clone(), index: task.index, reason, symptom: without_output(symptom) }
+}
+
+/// Removes the output of a check, which the ledger of an older version would not store.
+fn without_output(mut symptom: Option<Box<Symptom>>) -> Option<Box<Symptom>> {
+    if let Some(symptom) = &mut symptom {
+        symptom.set_output(None);
+    }
+    symptom
 }
 
 fn with_conversion_advice(reason: Option<String>) -> String {

@@ -12,9 +12,14 @@ const HTTP_PORTS: [u16; 7] = [80, 3000, 5000, 8000, 8080, 8081, 8888];
 const HTTPS_PORTS: [u16; 2] = [443, 8443];
 
 impl Active {
-    /// Returns the URLs of a job's domains, followed by those of its published ports.
+    /// Returns the URLs of a job's domains, followed by those of its published ports. Domains need a public node.
     pub(crate) fn urls(&self, job: &Job, published: &[Published]) -> Vec<String> {
-        let domains = job.domain.iter().filter(|route| route.redirect.is_none()).map(|route| route.url());
+        let has_proxy = || self.view.nodes.values().any(|node| node.may_be_public());
+        let domains = job
+            .domain
+            .iter()
+            .filter(|route| route.redirect.is_none() && has_proxy())
+            .map(|route| route.url());
         let ports = published.iter().filter_map(|port| {
             let address = port.address.or_else(|| self.live_address())?;
             Some(format!("{}://{address}:{}", scheme(port, &job.task), port.port))

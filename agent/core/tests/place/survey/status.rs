@@ -98,6 +98,8 @@ fn a_job_lists_its_urls_and_hides_its_domains_from_others() {
     let task = json!({"ports": ["http", "pg=5432"]});
     cell.submit("web", 1, "1", json!({"domain": "example.org/shop", "publish": publish, "task": task}));
     cell.change("web", 0, |node, _| node.info.addr = "10.0.0.7:7411".into());
+    assert!(web(&cell).urls.iter().all(|url| !url.contains("example.org")), "no node is public");
+    cell.change("web", 0, |node, _| _ = node.info.labels.insert("public".into(), "true".into()));
     let mut urls = web(&cell).urls;
     assert_eq!(urls.remove(0), "https://example.org/shop");
     assert_eq!(cell.job("web", None, &|_| false).job.job.urls, urls);

@@ -20,6 +20,7 @@ use jobtext::{
     changes::{describe_edit, keep_edits},
     source::{NEEDS_CLIENT_HINT, Recorded},
     stack::held_volumes,
+    words::reword_refusal,
 };
 use ledger::{
     JobRecord, Ledger, Role,
@@ -109,8 +110,8 @@ pub(super) async fn change(
     for name in call.set.keys().filter(is_unused) {
         draft.notes.push(format!("{name} is stored, but the Compose files do not use it"));
     }
-    let documents = draft.complete(new).await?;
-    draft.submit(documents).await
+    let documents = draft.complete(&new).await.map_err(|why| reword_refusal(why, &new.jobs))?;
+    draft.submit(documents).await.map_err(|why| reword_refusal(why, &new.jobs))
 }
 
 /// Returns the stack to the release with this number, or else to the last one that worked before the current one.
@@ -149,7 +150,7 @@ pub(super) async fn roll_back(
         let facts = draft.volume_facts().await?;
         let source = draft.recorded()?;
         let converted = draft.convert(&source, facts).await?;
-        draft.complete(converted).await?
+        draft.complete(&converted).await?
     };
     for (job, _) in draft.ledger.members(&draft.key) {
         let is_wanted = draft.base.jobs.contains_key(&job.name)
@@ -164,7 +165,11 @@ pub(super) async fn roll_back(
     draft.submit(documents).await
 }
 
-async fn convert(source: &Recorded, variables: &Variables, facts: &Facts) -> Result<compose::Stack, Refusal> {
+pub(super) async fn convert(
+    source: &Recorded,
+    variables: &Variables,
+    facts: &Facts,
+) -> Result<compose::Stack, Refusal> {
     let source = source.clone();
     let variables = variables.clone();
     let facts = facts.clone();
@@ -361,8 +366,8 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns the documents of converted jobs, with the stack's edits and with what their images declare.
-    async fn complete(&mut self, stack: compose::Stack) -> Result<Vec<JobDocument>, Refusal> {
-        let mut values: Vec<Value> = stack.jobs.into_iter().map(|job| job.document).collect();
+    async fn complete(&mut self, stack: &compose::Stack) -> Result<Vec<JobDocument>, Refusal> {
+        let mut values: Vec<Value> = stack.jobs.iter().map(|job| job.document.clone()).collect();
         self.inputs.edits = keep_edits(&self.inputs.edits, &mut values, true);
         self.notes.extend(self.inputs.edits.iter().map(|edit| format!("keeping {}", describe_edit(edit))));
         let mut documents: Vec<JobDocument> = values.into_iter().map(JobDocument::from).collect();
@@ -425,6 +430,6 @@ impl<'a> Draft<'a> {
     }
 }
 
-fn full_name(key: &JobKey) -> JobName {
+pub(super) fn full_name(key: &JobKey) -> JobName {
     JobName { owner: Some(key.owner.clone()), name: key.name.clone() }
 }

@@ -165,7 +165,8 @@ fn with_line(mut failure: Failure, sources: &[String], places: &Places) -> Failu
         _ => None,
     };
     let in_job_file = || sources.iter().find_map(|source| jobfile::line_of(Path::new(source), find_key));
-    let Some(line) = places.line_of(find_key).or_else(in_job_file) else { return places.add_to(failure) };
+    let in_compose_file = places.line_of(find_key).filter(|_| !matches!(failure, Failure::Refused(_)));
+    let Some(line) = in_compose_file.or_else(in_job_file) else { return places.add_to(failure) };
     if let Failure::Refused(Refusal { message, .. }) | Failure::Unsettled { message, .. } = &mut failure {
         *message = format!("{line}: {message}");
     }

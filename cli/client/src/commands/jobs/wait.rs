@@ -104,7 +104,7 @@ pub(super) async fn settle(
     let awaited = [AwaitedVersion { job: name.clone(), version: target.version }];
     let ended = tokio::select! {
         ended = waiter.until(timeout, goal) => ended,
-        _ = diagnosis::until_certain(&awaited, session), if target.kind == Kind::Service => Ok(None),
+        _ = diagnosis::until_certain(&awaited, &waiter, session), if target.kind == Kind::Service => Ok(None),
     };
     waiter.clear();
     let late = ended?;

@@ -1,6 +1,6 @@
 //! Follows a release to its end. The cell drives the release, so an interrupted wait changes nothing.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
 use api::{
     JobName, calls,
@@ -45,7 +45,7 @@ pub(crate) async fn until_ended(
     let goal = async || -> Result<Step, Failure> { following.check(&waiter, session).await };
     let ended = tokio::select! {
         ended = waiter.until(timeout, goal) => ended,
-        awaited = until_hopeless(stack, number, session) => {
+        awaited = until_hopeless(stack, number, &waiter, session) => {
             hopeless = Some(awaited);
             Ok(None)
         }
@@ -147,11 +147,13 @@ async fn stuck_job<'a>(
 }
 
 /// Completes when a job of a first release has a persistent failure. No rollback will follow, so there is nothing to wait for.
-async fn until_hopeless(stack: &JobName, number: u64, session: &Session) -> AwaitedVersion {
+///
+/// For any release, it warns about a program that listens in the wrong place.
+async fn until_hopeless(stack: &JobName, number: u64, waiter: &Waiter, session: &Session) -> AwaitedVersion {
     let details = session.try_read(calls::ShowStack { stack: stack.clone(), release: Some(number) }).await;
-    let first = details.map(|details| details.document).filter(|details| details.last_done.is_none());
-    let release = first.unwrap_or_default().release;
+    let StackDetails { release, last_done, .. } = details.map(|details| details.document).unwrap_or_default();
     let awaited: Vec<AwaitedVersion> =
         release.changed.iter().filter_map(|job| version_of(stack, &release, job)).collect();
-    diagnosis::until_certain(&awaited, session).await
+    let hopeless = diagnosis::until_certain(&awaited, waiter, session).await;
+    if last_done.is_none() { hopeless } else { pending().await }
 }

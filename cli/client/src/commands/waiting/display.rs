@@ -67,6 +67,14 @@ impl Display {
         }
     }
 
+    /// Prints a text that stays above the progress.
+    pub(super) fn note(&self, text: &str) {
+        match self {
+            Display::Live(bar) => bar.suspend(|| say!("{text}")),
+            Display::Lines(_) => say!("{text}"),
+        }
+    }
+
     pub(super) fn clear(&self) {
         if let Display::Live(bar) = self {
             bar.finish_and_clear();

@@ -59,6 +59,7 @@ pub(crate) fn diagnosis(found: &Diagnosis, task: &str, log: Option<&str>) -> Str
     };
     let mut lines = format!("{subject}\n");
     lines.push_str(&paragraph(&format!("cause: {}", printable(&found.cause))));
+    lines.extend(found.place.iter().map(|place| paragraph(&format!("where: {}", printable(place)))));
     lines.extend(log.map(|log| format!("last lines of the log of {task}:{log}\n")));
     for (position, fix) in found.fixes.iter().enumerate() {
         let lead = if position == 0 { "try" } else { "or" };

@@ -12,13 +12,15 @@ use api::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::excerpt::{self, Runs};
-use crate::{output, session::Session};
+use crate::{commands::waiting::Waiter, output, session::Session};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A diagnosis is expensive for the cell, so the interval grows while a job shows no persistent failure.
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a persistent failure must last. A program may become ready just after its start period.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(15);
+/// Many programs have another port open for a moment, so one poll is not enough for a warning.
+const SIGHTINGS_BEFORE_WARNING: u32 = 2;
 
 /// Returns the diagnoses of one version of a job, or none if the cell does not respond.
 pub(crate) async fn of_version(job: &JobName, version: u64, session: &Session) -> Vec<Diagnosis> {
@@ -35,17 +37,36 @@ pub(crate) struct AwaitedVersion {
 }
 
 /// Returns one of the versions once the same task has had a persistent failure for `CONFIRMATION_TIME`.
-pub(crate) async fn until_certain(versions: &[AwaitedVersion], session: &Session) -> AwaitedVersion {
+///
+/// A program that listens in the wrong place is reported much earlier, but only in a warning, because a slow starter may
+/// still open the right port.
+pub(crate) async fn until_certain(
+    versions: &[AwaitedVersion],
+    waiter: &Waiter,
+    session: &Session,
+) -> AwaitedVersion {
     let begun = Instant::now();
+    let mut port_sightings = vec![0_u32; versions.len()];
     loop {
         sleep(MIN_POLL_INTERVAL.max(begun.elapsed() / 8)).await;
-        for awaited in versions {
-            let suspects = persistent_failures(awaited, session).await;
+        for (awaited, sightings) in versions.iter().zip(&mut port_sightings) {
+            let diagnoses = of_version(&awaited.job, awaited.version, session).await;
+            if let Some(found) = diagnoses.iter().find(|it| it.kind.is(FailureKind::OtherPort)) {
+                *sightings += 1;
+                if *sightings == SIGHTINGS_BEFORE_WARNING {
+                    let text = output::diagnosis(found, &awaited.job.to_string(), None);
+                    waiter.note(&format!(
+                        "warning: {text}covey keeps waiting, in case the program is still starting"
+                    ));
+                }
+            }
+            let suspects = persistent_failures(&diagnoses);
             if suspects.is_empty() {
                 continue;
             }
             sleep(CONFIRMATION_TIME).await;
-            if persistent_failures(awaited, session).await.iter().any(|index| suspects.contains(index)) {
+            let diagnoses = of_version(&awaited.job, awaited.version, session).await;
+            if persistent_failures(&diagnoses).iter().any(|index| suspects.contains(index)) {
                 return awaited.clone();
             }
         }
@@ -53,9 +74,8 @@ pub(crate) async fn until_certain(versions: &[AwaitedVersion], session: &Session
 }
 
 /// Returns the indexes of the tasks that are unlikely to become ready.
-async fn persistent_failures(awaited: &AwaitedVersion, session: &Session) -> Vec<u32> {
-    let diagnoses = of_version(&awaited.job, awaited.version, session).await;
-    diagnoses.into_iter().filter(|it| it.persistent).flat_map(|it| it.indexes).collect()
+fn persistent_failures(diagnoses: &[Diagnosis]) -> Vec<u32> {
+    diagnoses.iter().filter(|it| it.persistent).flat_map(|it| &it.indexes).copied().collect()
 }
 
 /// Returns the text of the diagnoses, each with the last lines that its first task has logged.
@@ -69,7 +89,8 @@ pub(crate) async fn describe(
     for diagnosis in diagnoses {
         let Some(&index) = diagnosis.indexes.first() else { continue };
         let mut log = None;
-        if !diagnosis.kind.is(FailureKind::MissingProgram) && !diagnosis.kind.is(FailureKind::FailedPull) {
+        let without_log = [FailureKind::MissingProgram, FailureKind::FailedPull, FailureKind::MissingSecret];
+        if !without_log.into_iter().any(|kind| diagnosis.kind.is(kind)) {
             let task = details.tasks.iter().find(|task| task.index == index);
             log = excerpt::last_lines(job, index, &Runs::of(details, task, diagnosis.version), session).await;
             if log.is_none() && !details.job.has_ended() {
