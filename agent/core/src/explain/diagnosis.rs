@@ -129,7 +129,8 @@ impl Case<'_> {
             condition: why.condition.clone(),
             version: row.version.number,
             stage: FailureStage::Current.into(),
-            persistent: true,
+            // An update ends by itself, at its deadline.
+            persistent: self.record.open_update().is_none(),
             fixes: vec![Fix { command, text, cost: CORRECTION_COST }],
         })
     }
