@@ -229,6 +229,8 @@ pub enum RunEvent {
     /// The image declares volumes that the job does not define. They exist only on this node, and only as
     /// long as the copy does.
     HasImageVolumes,
+    /// The container may not work as its owner expects, for the reason in the text.
+    Warning(String),
     /// The container never started, and has been cleaned up.
     StartFailed { reason: String, fault: Fault, symptom: Option<SymptomKind> },
     /// Another process is using an allocated port, so nothing was started.
@@ -385,6 +387,8 @@ pub enum Action {
         run: RunId,
         /// Decides how long its log is retained.
         outcome: RunOutcome,
+        /// Whether the writable layer must be kept for the next run of the same copy.
+        keeps_files: bool,
     },
     /// Start health checks; results come as `RunEvent::Health`.
     StartProbe {
@@ -462,6 +466,8 @@ pub struct StartRun {
     pub address: Option<TaskAddress>,
     /// The ports on which the task listens, by name. On the host network, the runner checks that they are free.
     pub ports: BTreeMap<String, u16>,
+    /// Whether the run continues with the writable layer that was kept for its copy, if the node still has that.
+    pub keeps_files: bool,
     pub devices: Vec<Device>,
     /// The alloc in which the task runs, and the alloc's CPU limit in thousandths of a core.
     pub alloc: Option<(CopyId, u64)>,

@@ -10,6 +10,7 @@ mod failed_disk;
 mod failures;
 mod gang;
 mod health;
+mod kept_files;
 mod reconcile;
 pub(crate) mod refusal;
 pub mod removed;
@@ -650,6 +651,7 @@ impl NodeCore {
             env: self.environment(task),
             address: task.record.address,
             ports: task.record.ports.clone(),
+            keeps_files: task.keeps_files(),
             devices: self.devices_of(task).cloned().collect(),
             alloc: task.alloc().map(|alloc| (alloc, self.cpu_quota(task))),
             main_run: self.main_task(task).and_then(Task::run_id),

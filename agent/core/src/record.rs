@@ -96,6 +96,8 @@ pub struct TaskRecord {
     pub interrupted_run: Option<u32>,
     /// The run that was stopped for being idle. Set while the task is asleep or waking (PROTOCOL local-wake).
     pub idle_run: Option<u32>,
+    /// Set while each run passes its writable layer on to the next run.
+    pub kept_files: Option<KeptFiles>,
     /// For a sidecar, the id of the main task's run beside which its latest run starts.
     pub main_run: Option<String>,
     /// Set if this copy was started as a successor beside an older copy (PROTOCOL successor-trial).
@@ -139,6 +141,15 @@ impl TaskRecord {
     pub(crate) fn host_ports(&self) -> impl Iterator<Item = u16> {
         self.ports.values().copied().filter(|_| self.spec.container.network.is_host())
     }
+}
+
+/// The writable layer that a task keeps over restarts in place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptFiles {
+    /// The version that last ran with the files. Any other version gets fresh ones.
+    pub version: Version,
+    /// How many runs and starts in a row have failed with the files.
+    pub failures: u32,
 }
 
 /// What became of a successor that was started beside an older copy.

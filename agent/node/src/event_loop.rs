@@ -166,7 +166,7 @@ impl NodeLoop {
                 Action::Release { run } => self.runner.release(run),
                 Action::CancelStart { run } => self.runner.abandon(run),
                 Action::Update(update) => self.runner.update(*update),
-                Action::Remove { run, outcome } => self.runner.remove(run, outcome),
+                Action::Remove { run, outcome, keeps_files } => self.runner.remove(run, outcome, keeps_files),
                 Action::StartProbe { run, check, health, port, known_healthy: good } => {
                     self.runner.probe(run, check, health, port, good);
                 }

@@ -60,6 +60,7 @@ use crate::{
     },
     machine::cgroup_band,
     network::{accept_queue::AcceptQueue, status::Sleepers},
+    storage::retained_files,
 };
 
 pub use self::containers::{Containers, Storage};
@@ -318,7 +319,7 @@ impl Runner {
 
     /// Removes a run and retries until that succeeds: its resources are not free while any part of it
     /// remains.
-    pub fn remove(&mut self, run: RunId, outcome: RunOutcome) {
+    pub fn remove(&mut self, run: RunId, outcome: RunOutcome, keeps_files: bool) {
         self.unprobe(run);
         locked(&self.inits).remove(&run);
         let containers = self.containers.clone();
@@ -331,7 +332,11 @@ impl Runner {
             let job = run.key.uid.to_string();
             loop {
                 let containers = containers.clone();
-                let pause = match REMOVALS.run(&job, move || containers.remove(run, outcome)).await {
+                let remove = move || {
+                    retained_files::set_kept(&containers.bundle(run), keeps_files);
+                    containers.remove(run, outcome)
+                };
+                let pause = match REMOVALS.run(&job, remove).await {
                     Ok(Ok(())) => break,
                     Ok(Err(why)) => retry.failed(why),
                     Err(_) => retry.failed("the removal was interrupted"),

@@ -88,6 +88,7 @@ fn start_storage(supervisor: &Supervisor, handles: &Handles, containers: &Arc<Co
     let unused =
         anonymous::remove_unused(storage.anonymous.clone(), containers.bundles.clone(), node.clone());
     supervisor.spawn("anonymous volumes", unused);
+    supervisor.spawn("kept files", storage.retained.clone().release_unneeded(node.clone()));
     supervisor.spawn("pool space", containers.clone().balance_pools(journal.clone()));
     supervisor.spawn("pools", containers.clone().maintain_pools(journal.clone()));
     supervisor.spawn("file system repairs", containers.clone().repair_file_systems(journal.clone()));

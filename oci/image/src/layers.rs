@@ -20,6 +20,7 @@ use std::{
 use self::apply::Applier;
 use crate::{accounts::Reservation, cancellation::Cancellation, digest::Digest};
 
+pub use self::apply::has_high_owners;
 pub use self::fault::{Error, Fault};
 
 pub(crate) use self::archive::{Archive, Kind};

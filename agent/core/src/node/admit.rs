@@ -90,6 +90,7 @@ impl NodeCore {
             awaited_run: None,
             interrupted_run: None,
             idle_run: None,
+            kept_files: None,
             main_run: None,
             watched: false,
             machine_lost: false,

@@ -165,10 +165,11 @@ impl NodeCore {
     fn remove_run(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let outcome = task.last_outcome();
+        let keeps_files = task.keeps_files();
         let Some(run) = task.run.as_mut() else { return };
         debug_assert_eq!(run.stage, Stage::Ended { removing: false }, "a run is removed once, after its end");
         run.stage = Stage::Ended { removing: true };
-        self.out.push(Action::Remove { run: copy.run(run.number), outcome });
+        self.out.push(Action::Remove { run: copy.run(run.number), outcome, keeps_files });
     }
 
     /// Starts a run if nothing prevents it. The run's number is written first.

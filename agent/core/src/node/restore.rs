@@ -34,6 +34,10 @@ impl NodeCore {
             let copies = [record].into_iter().chain(newer.map(|newer| *newer));
             core.tasks.extend(copies.map(|record| (record.copy_id(), Task::new(record))));
         }
+        if core.config.after_boot {
+            // The overlay is volatile, so its files may not have reached the disk.
+            core.tasks.values_mut().for_each(|task| task.record.kept_files = None);
+        }
         let used: BTreeSet<u16> = core.tasks.values().flat_map(|t| t.record.host_ports()).collect();
         core.ports.resume(&used);
         let (ours, strays): (BTreeMap<_, _>, BTreeMap<_, _>) = found.into_iter().partition(|(id, found)| {
@@ -63,7 +67,8 @@ impl NodeCore {
     fn remove_orphan(&mut self, id: RunId) {
         self.orphans.insert(id);
         let outcome = self.tasks.get(&id.copy()).map_or(RunOutcome::Failed, Task::last_outcome);
-        self.out.push(Action::Remove { run: id, outcome });
+        let keeps_files = self.tasks.get(&id.copy()).is_some_and(Task::keeps_files);
+        self.out.push(Action::Remove { run: id, outcome, keeps_files });
         if self.copies(id.key).next().is_none() {
             let text = format!("removing container {id}: it has no record");
             self.record_node_event("unknown_container", text);

@@ -63,6 +63,10 @@ impl NodeCore {
             }
             (RunEvent::Prepared, Stage::Starting) => self.on_prepared(copy),
             (RunEvent::HasImageVolumes, _) => task.has_image_volumes = true,
+            (RunEvent::Warning(text), _) => {
+                task.record.remark.get_or_insert_with(|| text.clone());
+                self.record_event(copy, "warning", text);
+            }
             (RunEvent::Initializing { pid }, Stage::Starting) => {
                 run.stage = Stage::Running { pid, since: self.now.mono_ms, ran_ms: 0 };
                 run.initializing = true;
@@ -150,6 +154,9 @@ impl NodeCore {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.run = None;
         task.record.shutdown_ms = None;
+        if fault != Fault::External {
+            task.count_failure_with_files();
+        }
         if task.record.spec.gang.is_some() {
             // If the node has cancelled the start, the task's reason says why.
             let why = task.record.reason.clone().filter(|_| task.goal != Goal::Run).unwrap_or(why);
@@ -234,6 +241,7 @@ impl NodeCore {
         task.need.ended();
         task.pressure = None;
         task.record.exit = Some(exit.clone());
+        task.decide_on_files(&exit, ended.before_boot, ran_ms);
         task.record.shutdown_ms = None;
         let batch = task.is_batch();
         let is_member = task.record.spec.gang.is_some();

@@ -3,7 +3,8 @@
 mod bounds;
 mod estimate;
 mod formats;
-pub(crate) mod random;
+pub(crate) mod kept_files;
+mod random;
 mod script;
 mod show;
 mod sleep;

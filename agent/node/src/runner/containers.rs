@@ -35,7 +35,7 @@ use crate::{
     storage::{
         logs::RetainedLogs,
         mirrors::Mirrors,
-        retained_files::RetainedFiles,
+        retained_files::{RetainedFiles, is_kept},
         volumes::{Volumes, anonymous::AnonymousVolumes},
     },
 };
@@ -151,14 +151,15 @@ impl Containers {
         }
         let layer = bundle.layer();
         // If the files cannot be retained, they are deleted, so that the removal does not wait. If disk
-        // space is low, no files are retained.
-        if !is_disk_short(&self.bundles)
-            && !is_disk_short(&bundle.upper())
+        // space is low, only the files for the next run are retained.
+        if (is_kept(&bundle) || !is_disk_short(&self.bundles) && !is_disk_short(&bundle.upper()))
             && let Err(error) = self.storage.retained.retain(run, &bundle)
         {
             tracing::warn!("{run}: {error}");
         }
-        if let Err(error) = retire(&layer) {
+        if !self.storage.retained.is_kept(run)
+            && let Err(error) = retire(&layer)
+        {
             tracing::warn!("{run}: cannot return its unused disk space to its pool: {error}");
         }
         container::remove(&bundle).map_err(io::Error::other)?;

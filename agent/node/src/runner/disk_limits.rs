@@ -14,7 +14,11 @@ use agent_core::event::{RunId, StartRun, about_task, of_cell};
 use agent_member::journal::Journal;
 use host::{sweeps::Sweeps, ticks::tick};
 use model::{job::container::Source, task::TaskSpec};
-use oci::{bundle::Bundle, container::delete_tree, storage::quota::project::Project};
+use oci::{
+    bundle::Bundle,
+    container::delete_tree,
+    storage::quota::project::{Project, retire},
+};
 use sys::os::if_found;
 use tokio::task::spawn_blocking;
 
@@ -160,7 +164,8 @@ impl Containers {
             .then(|| transient(format!("{owner} has no disk space left on this node: {why}")))
     }
 
-    /// Deletes the layers in a pool that no run has any more. In a full pool, it also deletes those kept for `covey task cp`.
+    /// Deletes the layers in a pool that no run has any more. In a full pool, it also deletes the retained ones,
+    /// because the owner could otherwise start nothing.
     fn delete_ended_layers(&self, owner: &str) -> io::Result<()> {
         let layers = self.storage.volumes.layers_dir(owner);
         let is_full = is_disk_full(&layers);
@@ -168,8 +173,12 @@ impl Containers {
             let Ok(run) = entry.file_name().to_string_lossy().parse::<RunId>() else { continue };
             // A layer is created after its bundle, and is retained before its bundle is deleted.
             if !self.bundle(run).dir().try_exists()?
-                && (is_full || self.storage.retained.bundle(run).is_none())
+                && self.storage.retained.give_up_layer(&entry.path(), &self.bundles, is_full)?
             {
+                // A layer that was kept for another run still has its project.
+                if let Err(error) = retire(&entry.path()) {
+                    tracing::warn!("{run}: cannot return its unused disk space to its pool: {error}");
+                }
                 // Another thread may be deleting the same layer.
                 if_found(delete_tree(&entry.path()))?;
             }

@@ -122,9 +122,16 @@ pub(super) async fn spawn(
         // An interrupted start of the same run may have left a bundle. Usually there is nothing to remove.
         let _ = std::fs::remove_dir_all(&dir);
         let volumes_lock = containers.size_volumes(&start, &space)?;
+        let retained = &containers.storage.retained;
+        let earlier =
+            if start.keeps_files { retained.kept_for(start.run, &mut config, space.is_pooled) } else { None };
         let bundle = Bundle::create(dir, &config, &spec).map_err(transient)?;
         drop(volumes_lock);
-        if space.is_pooled {
+        let has_layer = match earlier {
+            Some(earlier) => retained.hand_over(earlier, &bundle).map_err(transient)?,
+            None => false,
+        };
+        if space.is_pooled && !has_layer {
             containers.create_pooled_layer(&start, &bundle)?;
         }
         if let (Some(quotas), Some(project)) = (&containers.quotas, config.project)

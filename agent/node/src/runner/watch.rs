@@ -108,6 +108,7 @@ impl Watched {
         let limited = !start.spec.container.io.is_unlimited();
         let init_processes = prepare::has_init_processes(&start.spec.container);
         let (bundle, channel, wired) = prepare::spawn(&self.containers, start, files, shares).await?;
+        self.warn_about_high_owners(&bundle);
         let message = tokio::select! {
             message = announcement(channel.into()) => message,
             // The shim is blocked in a mount. Removing the failed run kills it.
@@ -167,6 +168,17 @@ impl Watched {
         }
         self.tell(RunEvent::Prepared);
         released.await.map_err(|_| transient("its start was cancelled"))
+    }
+
+    fn warn_about_high_owners(&self, bundle: &Bundle) {
+        let Ok(config) = bundle.config() else { return };
+        if config.idmap.is_some()
+            && config.layers.iter().any(|layer| oci_image::layers::has_high_owners(layer))
+        {
+            let text = "its image has files with owners above 65535, which the container may be unable to use; \
+                        if it fails, set `userns_mode: host` (in a job file: `privileges.host_users`)";
+            self.tell(RunEvent::Warning(text.to_owned()));
+        }
     }
 
     fn report_image_volumes(&self) {

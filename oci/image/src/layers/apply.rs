@@ -28,6 +28,17 @@ const MAX_DIRECTORY_PATHS_BYTES: usize = 64 << 20;
 /// The content that the charge for an entry covers. The rest pays for the unused part of the last block.
 const PREPAID_BYTES: u64 = INODE_BYTES - 4096;
 
+/// The highest user or group ID that a container with a user namespace has.
+const MAX_MAPPED_ID: u32 = 65_535;
+/// The extended attribute that marks the directory of a layer with higher IDs.
+const HIGH_OWNERS_ATTRIBUTE: &str = "trusted.covey.high_owners";
+
+/// Whether an unpacked layer has a file whose user or group ID is above 65535.
+pub fn has_high_owners(layer: &Path) -> bool {
+    let mut value = [0_u8; 1];
+    rustix::fs::getxattr(layer, HIGH_OWNERS_ATTRIBUTE, &mut value).is_ok()
+}
+
 pub(super) struct Applier<'l> {
     tree: Tree,
     limits: &'l Limits,
@@ -56,6 +67,10 @@ impl<'l> Applier<'l> {
         let names = path::components(&entry.path, self.limits)?;
         let xattr_bytes: usize = entry.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
         self.limits.charge(INODE_BYTES + xattr_bytes as u64)?;
+        if entry.uid.max(entry.gid) > MAX_MAPPED_ID {
+            // The attribute only serves a warning.
+            let _ = fsetxattr(&*self.tree.root(), HIGH_OWNERS_ATTRIBUTE, b"1", XattrFlags::empty());
+        }
         if let Kind::Device { kind, major, minor } = entry.kind {
             // Some base images contain null, zero, full, random, urandom and terminal devices. Skip them,
             // because containers get their own /dev.
