@@ -36,8 +36,12 @@ pub use self::{
     lookup::{DeclaredService, find_service},
     message::{Message, Place, Source, clean_path},
     stack::{convert, stack_name},
+    units::job_name,
     words::Advice,
 };
+
+/// The key in [`Input::recreated`] that stands for all services.
+pub const ALL_SERVICES: &str = "*";
 
 /// The client's files. Paths are as the user wrote them: relative to the working directory, or absolute.
 pub trait Disk {
@@ -113,6 +117,10 @@ pub struct Input {
     /// An explicit stack name, which takes precedence over all others.
     pub stack: Option<String>,
     pub profiles: Vec<String>,
+    /// The keys to leave out instead of refusing them (`--ignore`).
+    pub ignored: BTreeSet<String>,
+    /// For each service, the last release that has recreated it (`--force-recreate`).
+    pub recreated: BTreeMap<String, u64>,
     /// Files to read instead of `.env`.
     pub env_files: Vec<PathBuf>,
     /// The client's environment.
@@ -188,6 +196,8 @@ pub struct Stack {
     pub variables: BTreeMap<String, String>,
     /// The variables that the `env_file`s set, regardless of [`Input::overrides`].
     pub file_variables: BTreeMap<String, FileVariable>,
+    /// Those of [`Input::ignored`] that were left out.
+    pub ignored: BTreeSet<String>,
     /// The jobs, each listed after its dependencies.
     pub jobs: Vec<Job>,
     /// The secrets to set before the jobs run, by name.
@@ -221,6 +231,8 @@ pub struct Job {
     pub image: String,
     pub document: Value,
     pub build: Option<Build>,
+    /// Whether the service has the key `image`, which can stand in for a build.
+    pub names_image: bool,
     /// Whether the service has `pull_policy: always`. False if the image is built or is a file.
     pub pulls: bool,
     /// Remarks to show when the job is first created.

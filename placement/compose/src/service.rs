@@ -4,8 +4,10 @@ mod confinement;
 mod deploy;
 mod devices;
 mod docker_socket;
+mod dot_dots;
 mod files;
 mod folders;
+mod ignore;
 mod mounts;
 mod nfs;
 mod ports;
@@ -17,24 +19,34 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use self::process::{pairs, words};
+use self::{
+    ignore::Ignorable,
+    process::{pairs, words},
+};
 use crate::{
-    Build, Disk, Facts, HeldVolume, Job,
+    ALL_SERVICES, Build, Disk, Facts, HeldVolume, Job,
     message::{Message, Place, Result},
     paths::{self, NodePath, PATHS_KEY, PER_NODE},
-    units::{self, label, literal},
+    units::{self, job_name, literal},
     variables::Variables,
     yaml::{Data, Node},
 };
 
 /// Notes are limited because each reference to a definition repeats the notes about it.
 const MAX_NOTES: usize = 2_000;
+/// The variable through which `--force-recreate` gives a job a new version.
+const RECREATED_VARIABLE: &str = "COMPOSE_RECREATED";
 
 /// State shared by the conversion of all services.
 pub(crate) struct Project<'a> {
     pub(crate) name: String,
     /// The merged files.
     pub(crate) top: &'a Node,
+    /// The keys that may be left out.
+    pub(crate) ignored: &'a BTreeSet<String>,
+    /// The keys that were left out.
+    pub(crate) left_out: BTreeSet<String>,
+    pub(crate) recreated: &'a BTreeMap<String, u64>,
     pub(crate) disk: &'a dyn Disk,
     pub(crate) facts: &'a Facts,
     pub(crate) converts_traefik_labels: bool,
@@ -129,7 +141,7 @@ impl<'a> Service<'a> {
         project: &mut Project<'a>,
         errors: &mut Vec<Message>,
     ) -> Self {
-        let job = label(&format!("{}-{name}", project.name));
+        let job = job_name(&project.name, name);
         // Settle quickly, since Compose does not wait for containers either. One second still catches a
         // container that exits immediately.
         let task = json!({"network": "private", "settle": "1s"});
@@ -161,6 +173,7 @@ impl<'a> Service<'a> {
         }
         errors.extend(service.networks(project).err());
         project.note_misspelled_extensions(node);
+        dot_dots::resolve(&mut service.job.document);
         service
     }
 
@@ -173,10 +186,13 @@ impl<'a> Service<'a> {
             // Ignore empty values, which result from unset variables.
             "container_name" | "hostname" | "user" | "stop_signal" | "working_dir"
                 if node.text()?.trim_matches(':').is_empty() => {}
-            "image" => self.job.image = node.text()?.to_owned(),
+            "image" => {
+                self.job.image = node.text()?.to_owned();
+                self.job.names_image = true;
+            }
             "build" => self.build(node, project)?,
             "pull_policy" if node.text()? == "always" => self.job.pulls = true,
-            "pull_policy" if matches!(node.text()?, "missing" | "if_not_present") => {}
+            "pull_policy" if matches!(node.text()?, "missing" | "if_not_present" | "build") => {}
             "container_name" => _ = self.aliases.insert(node.text()?.to_lowercase(), at.clone()),
             "hostname" => {
                 let name = node.text()?.trim_end_matches('.');
@@ -209,7 +225,7 @@ impl<'a> Service<'a> {
                 self.share_namespace(key, node, project)?
             }
             "volumes_from" => self.volumes_from(node, project)?,
-            "network_mode" => self.network_mode(node)?,
+            "network_mode" => self.network_mode(node, project)?,
             "extra_hosts" => self.extra_hosts(node, project)?,
             "sysctls" => {
                 for (name, value) in node.entries()? {
@@ -251,7 +267,7 @@ impl<'a> Service<'a> {
             // This only permits other services to join the namespace.
             "ipc" if node.text()? == "shareable" => {}
             "platform" => self.platform(node)?,
-            _ => project.notes.extend(check_unsupported_key(key, node)?),
+            _ => check_unsupported_key(key, node, project)?,
         }
         Ok(())
     }
@@ -265,6 +281,10 @@ impl<'a> Service<'a> {
         self.set(&["task", "image"], self.job.image.clone(), &named.at);
         self.command()?;
         self.environment(project)?;
+        let recreations = [self.name, ALL_SERVICES].map(|name| project.recreated.get(name).copied());
+        if let Some(release) = recreations.into_iter().flatten().max() {
+            self.set(&["task", "env", RECREATED_VARIABLE], release.to_string(), &node.at);
+        }
         self.restart(project)?;
         self.reservations()?;
         note_ignored(node, project)?;
@@ -403,14 +423,31 @@ impl<'a> Service<'a> {
     }
 
     fn build(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        // `never` forbids a pull, so the image can only come from a build.
+        if let Some(policy) = self.node.text_of("pull_policy")?
+            && !["", "build", "never"].contains(&policy)
+            && self.node.get("image").is_some()
+        {
+            project.note(
+                &node.at,
+                format!("`pull_policy` is `{policy}`, so `image` is used instead of a build"),
+            );
+            return Ok(());
+        }
         for key in ["dockerfile_inline", "secrets", "ssh", "additional_contexts"] {
             if let Some(node) = node.get(key) {
                 let hint =
                     "build the image yourself, send it with `covey image push`, and name it in `image`";
-                return node.at.refuse(format!("covey cannot build with `{key}`"), hint);
+                let refusal = node.at.says(format!("covey cannot build with `{key}`")).hint(hint);
+                if key == "dockerfile_inline" {
+                    return Err(refusal);
+                }
+                let risk = "the steps of the build that need it fail";
+                project.refuse_unless_ignored(Ignorable { key: &format!("build.{key}"), risk }, refusal)?;
             }
         }
-        project.note_unknown_keys("build", node, &["context", "dockerfile", "target", "args"])?;
+        let known = ["context", "dockerfile", "target", "args", "secrets", "ssh", "additional_contexts"];
+        project.note_unknown_keys("build", node, &known)?;
         let context = node.text_of("context")?.unwrap_or(".");
         let is_url = context.contains("://") || context.starts_with("git@");
         let at = &node.get("context").unwrap_or(node).at;
@@ -509,7 +546,10 @@ impl Service<'_> {
             project.note_unknown_keys(kind, hook, &HOOK_KEYS)?;
             if hook.flag_of("privileged")? == Some(true) && !self.is_privileged() {
                 let hint = "give the service what the hook needs with `cap_add`";
-                return hook.at.refuse("covey cannot run a hook with `privileged`", hint);
+                let refusal = hook.at.says("covey cannot run a hook with `privileged`").hint(hint);
+                let risk = "the hook has only the rights of its service";
+                project
+                    .refuse_unless_ignored(Ignorable { key: &format!("{kind}.privileged"), risk }, refusal)?;
             }
             let name = format!("{}-{}", kind.replace('_', "-"), index + 1);
             let command = words(hook.need("command")?)?;
@@ -569,32 +609,48 @@ const COMMON_KEYS: &str = "build cap_add cap_drop command configs container_name
     restart secrets security_opt shm_size stdin_open stop_grace_period stop_signal sysctls tmpfs tty ulimits user \
     volumes volumes_from working_dir";
 
-/// Returns a note for a key that has no effect, or `None` if its value matches what covey does anyway.
+/// Says what to do about a key that Compose does not have.
+fn hint_for_unknown(key: &str) -> String {
+    let distance = |known: &&str| strsim::osa_distance(key, known);
+    let alike = COMMON_KEYS.split_whitespace().filter(|known| known.len().abs_diff(key.len()) <= 2);
+    match alike
+        .min_by_key(distance)
+        .filter(|known| distance(known) <= 2 && distance(known) * 3 <= known.len())
+    {
+        Some(known) => format!("did you mean `{known}`?"),
+        None => "check the spelling; keys of a job file belong below `x-covey:`".to_owned(),
+    }
+}
+
+/// Adds a note for a key that has no effect, unless its value matches what covey does anyway.
 ///
 /// # Errors
 /// Fails if the key is unknown or requires something that covey cannot do.
-fn check_unsupported_key(key: &str, node: &Node) -> Result<Option<Message>> {
+fn check_unsupported_key(key: &str, node: &Node, project: &mut Project<'_>) -> Result {
     let find = |table: &[(&str, &'static str)]| {
         table.iter().find(|(keys, _)| keys.split_whitespace().any(|known| known == key)).map(|(_, way)| *way)
     };
     let is_usual = matches!(node.as_text(), Some("false" | "" | "private" | "runc"));
+    let ignorable = Ignorable { key, risk: "the service fails if it depends on that setting" };
     match (find(&NO_EFFECT), find(&IMPOSSIBLE)) {
         (None, None) => {
-            let distance = |known: &&str| strsim::osa_distance(key, known);
-            let alike = COMMON_KEYS.split_whitespace().filter(|known| known.len().abs_diff(key.len()) <= 2);
-            let nearest = alike.min_by_key(distance);
-            let hint =
-                match nearest.filter(|known| distance(known) <= 2 && distance(known) * 3 <= known.len()) {
-                    Some(known) => format!("did you mean `{known}`?"),
-                    None => "check the spelling; keys of a job file belong below `x-covey:`".to_owned(),
-                };
-            node.at.refuse(format!("`{key}` is not a key of a Compose service"), hint)
+            let hint = hint_for_unknown(key);
+            let refusal = node.at.says(format!("`{key}` is not a key of a Compose service")).hint(hint);
+            project.refuse_unless_ignored(ignorable, refusal)?;
         }
-        _ if is_usual => Ok(None),
-        (Some(""), _) => Ok(Some(node.at.says(format!("`{key}` has no effect here")))),
-        (Some(way), _) => Ok(Some(node.at.says(format!("`{key}` has no effect here: {way}")))),
-        (_, Some(way)) => node.at.refuse(format!("covey does not support `{key}`"), way),
+        _ if is_usual => {}
+        (Some(""), _) => project.note(&node.at, format!("`{key}` has no effect here")),
+        (Some(way), _) => project.note(&node.at, format!("`{key}` has no effect here: {way}")),
+        (_, Some(way)) => {
+            let refusal = node.at.says(format!("covey does not support `{key}`")).hint(way);
+            // Without its provider, nothing is left of a service.
+            if key == "provider" {
+                return Err(refusal);
+            }
+            project.refuse_unless_ignored(ignorable, refusal)?;
+        }
     }
+    Ok(())
 }
 
 // The networks of a service, which decide what it can connect to.
@@ -670,27 +726,33 @@ impl Service<'_> {
     }
 
     fn network_options(&mut self, options: &Node, project: &mut Project<'_>) -> Result {
-        if let Some(fixed) = options.get("ipv4_address").or(options.get("ipv6_address")) {
+        for key in ["ipv4_address", "ipv6_address"] {
+            let Some(fixed) = options.get(key) else { continue };
             let hint = format!(
                 "addresses depend on the node: remove it, and let the others use the name {}",
                 self.name
             );
-            return fixed.at.refuse("covey cannot give a task a fixed address", hint);
+            let refusal = fixed.at.says("covey cannot give a task a fixed address").hint(hint);
+            let risk = "whatever connects to that address, or trusts it, stops working";
+            project.refuse_unless_ignored(Ignorable { key, risk }, refusal)?;
         }
-        project.note_unknown_keys("networks", options, &["aliases"])?;
+        project.note_unknown_keys("networks", options, &["aliases", "ipv4_address", "ipv6_address"])?;
         for alias in options.items_of("aliases")? {
             self.aliases.insert(alias.text()?.to_lowercase(), alias.at.clone());
         }
         Ok(())
     }
 
-    fn network_mode(&mut self, node: &Node) -> Result {
+    fn network_mode(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
         match node.text()? {
             "" | "bridge" | "default" => {}
             mode @ ("host" | "none") => self.set(&["task", "network"], mode, &node.at),
             other => {
                 let hint = "use bridge, host, none or service:NAME";
-                return node.at.refuse(format!("covey does not support `network_mode: {other}`"), hint);
+                let refusal =
+                    node.at.says(format!("covey does not support `network_mode: {other}`")).hint(hint);
+                let risk = "the service joins the stack's network instead";
+                project.refuse_unless_ignored(Ignorable { key: "network_mode", risk }, refusal)?;
             }
         }
         Ok(())

@@ -13,13 +13,11 @@ use crate::{
     message::{Message, Result},
     paths::{self, NodePath, STAY_VOLUME, shared_path},
     service::{Project, Service, sidecars},
-    units::label,
+    units::{job_name, label},
     variables::PROJECT_NAME,
     yaml::Node,
 };
 
-/// The maximum length of a job's name.
-const MAX_NAME: usize = 63;
 /// Precedes a stack's name that would otherwise begin with a digit.
 const NUMERIC_NAME_PREFIX: &str = "app-";
 
@@ -33,6 +31,9 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     let mut project = Project {
         name,
         top: &top,
+        ignored: &input.ignored,
+        left_out: BTreeSet::new(),
+        recreated: &input.recreated,
         disk,
         facts,
         converts_traefik_labels: input.converts_traefik_labels,
@@ -73,6 +74,7 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
         project: project.variables.values.remove(PROJECT_NAME).unwrap_or_default(),
         variables,
         file_variables: project.variables.of_files,
+        ignored: project.left_out,
         jobs: finished,
         secrets: project.secrets,
         predecessors: project.predecessors,
@@ -165,10 +167,6 @@ fn check_names(services: &mut [Service<'_>], project: &mut Project<'_>) -> Resul
         if let Some(other) = jobs.insert(job.clone(), name) {
             let error = at.says(format!("the services `{other}` and `{name}` would both be the job {job}"));
             return Err(error.hint("rename one of them"));
-        }
-        if job.len() > MAX_NAME {
-            let error = at.says(format!("the job's name {job} has more than {MAX_NAME} characters"));
-            return Err(error.hint("shorten the service's name, or the stack's with --stack NAME"));
         }
         let mut of_job = project.facts.volumes.iter().filter(|held| held.job == *job);
         if let Some(other) =
@@ -338,12 +336,8 @@ struct Holders {
 
 /// Finds the jobs that have the volumes of a group, or that have been tied to a node by its paths.
 fn holders(group: &Group, services: &[Service<'_>], project: &Project<'_>) -> Result<Holders> {
-    let declared: BTreeSet<String> = project
-        .top
-        .need("services")?
-        .entries()?
-        .map(|(name, _)| format!("{}-{}", project.name, label(name)))
-        .collect();
+    let declared: BTreeSet<String> =
+        project.top.need("services")?.entries()?.map(|(name, _)| job_name(&project.name, name)).collect();
     let members = || group.members.iter().map(|n| &services[*n].job);
     let mut holders = Holders::default();
     for held in project.held_volumes() {

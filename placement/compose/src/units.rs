@@ -1,8 +1,14 @@
 //! Converts Compose durations, sizes and names to job file syntax.
 
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::{message::Result, yaml::Node};
+
+/// The maximum length of a job's name.
+const MAX_NAME: usize = 63;
+/// How much of a longer name is kept. With the hash, this leaves room for the task's index in a host name.
+const KEPT_OF_NAME: usize = 47;
 
 /// Splits `1.5g` into its number, its unit and the rest.
 fn quantity(text: &str) -> Option<(f64, &str, &str)> {
@@ -50,6 +56,16 @@ pub(crate) fn label(name: &str) -> String {
     let words: Vec<&str> =
         name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
     words.join("-").to_ascii_lowercase()
+}
+
+/// Returns the name of a service's job: `STACK-SERVICE`, or its beginning and a hash if that would be too long.
+pub fn job_name(stack: &str, service: &str) -> String {
+    let name = label(&format!("{stack}-{service}"));
+    if name.len() <= MAX_NAME {
+        return name;
+    }
+    let hash = hex::encode(&Sha256::digest(&name)[..4]);
+    label(&format!("{}-{hash}", &name[..KEPT_OF_NAME]))
 }
 
 /// Escapes `$`, so that covey substitutes no variables in the text.

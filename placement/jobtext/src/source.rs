@@ -2,7 +2,7 @@
 
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
 };
@@ -31,6 +31,10 @@ pub struct Recorded {
     /// The name of the stack as it was written.
     pub project: String,
     pub profiles: Vec<String>,
+    /// The keys that `--ignore` has left out.
+    pub ignored: BTreeSet<String>,
+    /// For each service, the last release with `--force-recreate`.
+    pub recreated: BTreeMap<String, u64>,
     /// The files that the user has named.
     pub named: Vec<String>,
     /// The texts of all Compose files.
@@ -120,6 +124,8 @@ impl Recorded {
             files: self.named.iter().map(PathBuf::from).collect(),
             stack: Some(self.project.clone()),
             profiles: self.profiles.clone(),
+            ignored: self.ignored.clone(),
+            recreated: self.recreated.clone(),
             variables: environment,
             stored: interpolated(variables),
             overrides: values_from(variables, &[VariableOrigin::Set]),

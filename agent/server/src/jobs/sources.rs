@@ -88,13 +88,16 @@ impl ReadHandler for calls::ShowSource {
             let stack = ledger.stacks.get(&key).cloned().unwrap_or_default();
             let current = stack.current();
             // `covey up` must be able to replace a source that cannot be read.
-            let recorded = current.and_then(|release| decode(stack.source(release)?).ok());
+            let recorded =
+                current.and_then(|release| decode(stack.source(release)?).ok()).unwrap_or_default();
             Ok(StackSource {
                 read: number_of_latest(&stack),
-                files: recorded.unwrap_or_default().source_files(),
                 edits: current.map(|release| ledger.edits_since(&key, &stack, release)).unwrap_or_default(),
                 folder: stack.folder().cloned(),
                 asked_node,
+                files: recorded.source_files(),
+                ignored: recorded.ignored.into_iter().collect(),
+                recreated: recorded.recreated,
                 user: principal.name().to_owned(),
                 other_owners: other_owners(ledger, &principal, &key),
                 has_releases: ledger.has_releases(),

@@ -160,10 +160,16 @@ pub(crate) async fn read(
     // Validate the files before building anything. Skip `domain` for now, because its port may come from the
     // image.
     let mut converter = Converter::new(input, &disk, request, purpose, session).await?;
+    if request.options.force_recreate {
+        converter.recreate(&request.options.recreate_only)?;
+    }
     // The option also helps if the conversion fails because it cannot read a folder.
     let offered = converter.convert(&facts);
     converter.site.mention_option();
     let offered = offered?;
+    for key in request.options.ignore.iter().filter(|key| !offered.stack.ignored.contains(*key)) {
+        say!("note: --ignore {} has no effect, because covey refuses nothing of that name", printable(key));
+    }
     if purpose == Purpose::Run {
         offered.check_size()?;
     }
@@ -183,7 +189,7 @@ pub(crate) async fn read(
                 converter.convert(&facts)?;
             }
             if purpose == Purpose::Run {
-                build_images(&draft, session).await?;
+                build_images(&draft, request.options, session).await?;
             }
             pull_images(&draft, purpose, session).await?;
             facts.images = describe_images(&draft, purpose, session).await?;
@@ -277,6 +283,7 @@ fn input(request: &Request<'_>, purpose: Purpose) -> Result<(Input, PathBuf), Fa
         directory: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         stack: request.options.stack.clone(),
         profiles: request.options.profile.clone(),
+        ignored: request.options.ignore.iter().cloned().collect(),
         env_files: request.options.env_file.clone(),
         variables: default_pwd.into_iter().chain(variables).collect(),
         converts_traefik_labels: purpose == Purpose::Convert,
@@ -431,13 +438,22 @@ async fn note_skipped_builds(stack: &Stack, session: &Session) -> BTreeSet<Strin
     unbuilt
 }
 
+fn note_unbuilt(stack: &Stack, why: &str) {
+    for image in image_names(stack) {
+        say!("note: using the image {} without building it, because {why}", printable(&image));
+    }
+}
+
 /// Builds and loads the images of all services with `build`.
-async fn build_images(stack: &Stack, session: &Session) -> Result<(), Failure> {
+async fn build_images(stack: &Stack, options: &ComposeOptions, session: &Session) -> Result<(), Failure> {
     let mut builds: Vec<(&Job, &Build)> =
         stack.jobs.iter().filter_map(|job| Some((job, job.build.as_ref()?))).collect();
     builds.sort_by_key(|(job, _)| &job.image);
     builds.dedup_by_key(|(job, build)| (job.image.clone(), build.clone()));
-    let Some((first, _)) = builds.first() else { return Ok(()) };
+    if builds.is_empty() || options.no_build {
+        note_unbuilt(stack, "--no-build is set");
+        return Ok(());
+    }
     let failed = |job: &Job, why: String, hint: &str| {
         let message = format!("cannot build the image {}: {why}", job.image);
         Failure::from(error_at(job.place_of_image(), message, Some(hint.to_owned())))
@@ -448,8 +464,12 @@ async fn build_images(stack: &Stack, session: &Session) -> Result<(), Failure> {
         quiet.is_ok_and(|output| output.status.success())
     };
     let Some((builder, _)) = BUILDERS.into_iter().find(works) else {
-        let why = "neither docker, podman nor buildctl works on this machine".into();
-        return Err(failed(first, why, &format!("install one and start its daemon, {way}")));
+        let why = "neither docker, podman nor buildctl works on this machine";
+        if let Some((job, _)) = builds.iter().find(|(job, _)| !job.names_image) {
+            return Err(failed(job, why.to_owned(), &format!("install one and start its daemon, {way}")));
+        }
+        note_unbuilt(stack, why);
+        return Ok(());
     };
     let of_cell = architecture::of_cell(session).await?;
     for (job, build) in builds {

@@ -22,6 +22,12 @@ pub struct StackSource {
     pub folder: Option<NodeFolder>,
     /// The name of the node that has received this call.
     pub asked_node: Option<String>,
+    /// The keys that `covey up --ignore` has left out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ignored: Vec<String>,
+    /// For each service, or `*` for all, the last release with `covey up --force-recreate`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub recreated: BTreeMap<String, u64>,
     /// The caller's name, as the cell records it with their changes.
     pub user: String,
     /// If the stack does not exist: the other owners who have a stack of this name that the caller may change.

@@ -5,7 +5,7 @@ use std::{io, path::Path};
 
 use serde_json::{Value, json};
 
-use super::{Project, Service, mounts::volume_name};
+use super::{Project, Service, ignore::Ignorable, mounts::volume_name};
 use crate::{
     message::{Message, Place, Result},
     yaml::Node,
@@ -166,7 +166,10 @@ impl Service<'_> {
                 return Ok(());
             }
             (_, None, None) => {
-                return definition.at.refuse("covey has no external configs", "use `file` or `content`");
+                let refusal =
+                    definition.at.says("covey has no external configs").hint("use `file` or `content`");
+                let ignorable = Ignorable { key: "configs.external", risk: "the service lacks that file" };
+                return project.refuse_unless_ignored(ignorable, refusal);
             }
         }
         self.push(&["task", if kind == "secrets" { kind } else { "files" }], entry, at);

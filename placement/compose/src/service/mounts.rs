@@ -8,7 +8,7 @@ use std::{
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::{Project, Service, devices, docker_socket, nfs};
+use super::{Project, Service, devices, docker_socket, dot_dots, ignore::Ignorable, nfs};
 use crate::{
     InPlace,
     message::{Place, Result, clean_path},
@@ -271,9 +271,9 @@ impl Service<'_> {
                 return Ok(());
             }
             Some(other) => {
-                return item
-                    .at
-                    .refuse(format!("covey cannot mount the type {other}"), "use bind, volume or tmpfs");
+                let refusal = item.at.says(format!("covey cannot mount the type {other}"));
+                let ignorable = Ignorable { key: "volumes.type", risk: "nothing is mounted at that path" };
+                return project.refuse_unless_ignored(ignorable, refusal.hint("use bind, volume or tmpfs"));
             }
         }
         self.mount_source(&mount, project)
@@ -448,11 +448,13 @@ impl Service<'_> {
     fn mount_host_path(&mut self, mount: &Mount<'_>, path: &str, project: &mut Project<'_>) -> Result {
         let home = || project.variables.get("HOME").map_or("/root", String::as_str);
         let path = path.strip_prefix('~').map_or_else(|| path.to_owned(), |rest| format!("{}{rest}", home()));
-        if ["docker.sock", "podman.sock"].iter().any(|socket| path.ends_with(socket)) {
+        let path = dot_dots::resolved(&path);
+        if let Some(key) = ["docker.sock", "podman.sock"].into_iter().find(|socket| path.ends_with(*socket)) {
             let hint = docker_socket::advice(self.node.text_of("image")?.unwrap_or(self.name));
-            return mount
-                .at
-                .refuse(format!("covey runs containers without Docker, so there is no {path}"), hint);
+            let refusal =
+                mount.at.says(format!("covey runs containers without Docker, so there is no {path}"));
+            let risk = "the service cannot list, start or watch containers, and may fail to start";
+            return project.refuse_unless_ignored(Ignorable { key, risk }, refusal.hint(hint));
         }
         // Skip the mount if the file is missing. Docker would create the path instead.
         if path == "/etc/timezone" && project.disk.is_directory(Path::new(&path)).is_none() {
@@ -508,7 +510,11 @@ impl Service<'_> {
         let is_directory = project.disk.is_directory(path);
         let ending = path.extension().and_then(|ending| ending.to_str());
         if is_directory.is_none() && FILE_ENDINGS.split(' ').any(|known| ending == Some(known)) {
-            return Err(at.says(format!("the file {} does not exist", path.display())));
+            let text = format!(
+                "the file {} does not exist, so the task gets a directory, as in Docker",
+                path.display()
+            );
+            project.note(at, text);
         }
         let written = written_paths(project.top);
         if is_directory == Some(false) || mount.read_only && !written.iter().any(|other| other == path) {

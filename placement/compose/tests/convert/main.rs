@@ -4,6 +4,7 @@
 mod confinement;
 mod hooks;
 mod key_table;
+mod leniency;
 mod mirrors;
 mod networks;
 mod paths;
@@ -306,7 +307,6 @@ fn bad_input_is_refused_with_its_line() {
         (one("networks: {n: {ipv4_address: 10.0.0.2}}"), ":3: covey cannot give a task a fixed address"),
         (one("volumes: ['/var/run/docker.sock:/s']"), ":3: covey runs containers without Docker"),
         (one("volumes: ['data:/d']"), ":3: `data` is not defined"),
-        (one("volumes: ['./a.conf:/a.conf']"), ":3: the file a.conf does not exist"),
         (one("ports: ['1-1000:1-1000']"), ":3: a job can publish at most 250 ports"),
         (one("ports: [70000]"), ":3: `70000` is not a port"),
         (one("env_file: none"), ":3: cannot read none"),
@@ -672,7 +672,7 @@ fn a_second_address_of_a_host_gets_a_note() {
 #[test]
 fn only_images_of_a_registry_are_pulled() {
     for (image, pulls) in [("i", false), ("file:///i", false), ("other", true)] {
-        let text = one("build: ., pull_policy: always")
+        let text = one("build: ., pull_policy: build")
             + &format!("  b: {{ image: '{image}', pull_policy: always }}\n");
         let stack = stack(&[("c.yaml", &text), ("./Dockerfile", "")]);
         assert_eq!([stack.jobs[0].pulls, stack.jobs[1].pulls], [false, pulls], "{image}");

@@ -25,6 +25,18 @@ pub(crate) struct ComposeOptions {
     /// Include services with this profile; may be repeated
     #[arg(long, value_name = "NAME", help_heading = "Compose files")]
     pub(crate) profile: Vec<String>,
+    /// Leave out something that covey refuses, such as docker.sock; the stack remembers it
+    #[arg(long, value_name = "KEY", value_delimiter = ',', help_heading = "Compose files")]
+    pub(crate) ignore: Vec<String>,
+    /// Build no images: use each service's `image`, or its previous build
+    #[arg(long, help_heading = "Compose files")]
+    pub(crate) no_build: bool,
+    /// Replace the containers even if nothing has changed, so that they get fresh files
+    #[arg(long, help_heading = "Compose files")]
+    pub(crate) force_recreate: bool,
+    /// The services to which `force_recreate` applies. Empty stands for all.
+    #[arg(skip)]
+    pub(crate) recreate_only: Vec<String>,
     /// Read variables from this file instead of .env; may be repeated
     #[arg(long, value_name = "FILE", help_heading = "Compose files")]
     pub(crate) env_file: Vec<PathBuf>,
@@ -32,8 +44,10 @@ pub(crate) struct ComposeOptions {
 
 impl ComposeOptions {
     pub(crate) fn is_set(&self) -> bool {
-        self.in_place
-            || self.no_in_place
+        let has_choices = !self.ignore.is_empty() || self.no_build || self.force_recreate;
+        let has_site = self.in_place || self.no_in_place;
+        has_choices
+            || has_site
             || self.stack.is_some()
             || !self.profile.is_empty()
             || !self.env_file.is_empty()

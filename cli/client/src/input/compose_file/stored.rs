@@ -15,7 +15,7 @@ use api::{
     calls::{self, ReleaseInputs},
     documents::sources::{StackSource, StackVariable, VariableOrigin, Variables},
 };
-use compose::{Facts, Input, Stack, clean_path};
+use compose::{ALL_SERVICES, Facts, Input, Stack, clean_path};
 use jobtext::{
     changes::{EditFate, contested_variables, describe_edit, fate_of, keep_authors, keep_edits},
     source::{Recorded, file_key, interpolated, values_from},
@@ -127,6 +127,8 @@ impl<'a> Converter<'a> {
             }
             _ => {}
         }
+        input.ignored.extend(source.ignored.iter().cloned());
+        input.recreated.clone_from(&source.recreated);
         input.stored = interpolated(&stored);
         input.variables.retain(|name, _| {
             !(MACHINE_VARIABLES.contains(&name.as_str()) && input.stored.contains_key(name))
@@ -149,6 +151,22 @@ impl<'a> Converter<'a> {
         })
     }
 
+    /// Gives these services, or all if there are none, a new version. The source records that, so that the next
+    /// conversion arrives at the same version.
+    pub(super) fn recreate(&mut self, services: &[String]) -> Result<(), Failure> {
+        if !self.source.has_releases {
+            let message = "--force-recreate needs a cell that records releases";
+            let hint = "an admin can run `covey cell upgrade --finish`; until then, use `covey down` first";
+            return Err(Failure::new(ErrorCode::Unsupported, message, Some(hint)));
+        }
+        let release = self.source.read + 1;
+        if services.is_empty() {
+            self.input.recreated = [(ALL_SERVICES.to_owned(), release)].into();
+        }
+        self.input.recreated.extend(services.iter().map(|service| (service.clone(), release)));
+        Ok(())
+    }
+
     pub(super) fn convert(&self, facts: &Facts) -> Result<Conversion, Failure> {
         self.site.forget_mounts();
         let recorder = Recorder {
@@ -164,6 +182,8 @@ impl<'a> Converter<'a> {
         source.project.clone_from(&stack.project);
         source.profiles.clone_from(&self.input.profiles);
         source.folder.clone_from(&self.site.folder);
+        source.ignored.clone_from(&stack.ignored);
+        source.recreated.clone_from(&self.input.recreated);
         source.named = self.input.files.iter().map(|path| self.folders.portable(path)).collect();
 
         for (name, line) in &stack.file_variables {
