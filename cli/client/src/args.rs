@@ -7,6 +7,7 @@ pub(crate) mod access;
 pub(crate) mod backups;
 pub(crate) mod cell;
 pub(crate) mod completion;
+pub(crate) mod compose;
 pub(crate) mod contexts;
 pub(crate) mod help;
 pub(crate) mod jobs;
@@ -44,9 +45,9 @@ pub(crate) use self::{
 /// The text of `covey --help`, which must list each [`Verb`]. It fits a terminal of 80 columns and 40 lines.
 const OVERVIEW: &str = "\
 covey runs services and batch jobs in containers on a cluster of machines.
-
 Everyday commands
-  run         Deploy a job or Compose file, or run an image (also: up, apply)
+  up          Deploy a Compose file; `covey compose` takes Docker's syntax
+  run         Deploy a job file, or run an image or a service once (also: apply)
   ps          List jobs with their state and address (also: ls, status)
   show        Show a job, task or stack in detail (also: describe, inspect)
   logs        Print or follow logs
@@ -145,7 +146,8 @@ fn endpoint_or_node_name(node: Arg) -> Arg {
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Verb {
-    #[command(visible_aliases = ["up", "apply"])]
+    Up(Box<jobs::up::Up>),
+    #[command(visible_aliases = ["apply"])]
     Run(Box<Run>),
     #[command(visible_aliases = ["ls", "status"])]
     Ps(jobs::show::Ps),

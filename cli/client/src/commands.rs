@@ -31,7 +31,7 @@ use tokio::task::yield_now;
 use self::{
     access::{context, quota, secrets, token},
     cell::{freeze, recovery, upgrades},
-    jobs::{change, render, run, schema, set, settle, trigger, update},
+    jobs::{change, project, render, run, schema, set, settle, trigger, update},
     nodes::{drain, node, remote},
     observe::{advise, alerts, events, export, show, top, ui, whatif, why},
     tasks::{attach, logs},
@@ -57,6 +57,9 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
     let socket = socket(given.clone());
     if contexts.len() > 1 {
         return match cli.verb {
+            Verb::Up(args) if !named && node.is_none() && args.only.is_none() => {
+                several_cells::run(project::into_run(*args)?, &contexts, out)
+            }
             Verb::Run(args) if !named && node.is_none() => several_cells::run(*args, &contexts, out),
             _ => Err(Failure::Arguments(
                 "only `covey run FILE` takes several contexts, without --node or --socket".into(),
@@ -182,11 +185,13 @@ fn socket(given: Option<PathBuf>) -> Option<PathBuf> {
     given.or_else(|| env::var_os("COVEY_SOCKET").filter(|path| !path.is_empty()).map(PathBuf::from))
 }
 
-async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
+async fn request(mut verb: Verb, session: &Session) -> Result<(), Failure> {
+    project::name_jobs(&mut verb, session).await?;
     match verb {
         // `run` handles these: they need no session.
         Verb::Dev | Verb::Init(_) | Verb::Join(_) | Verb::Login(_) => Ok(()),
         Verb::Version | Verb::Completion { .. } => Ok(()),
+        Verb::Up(args) => Box::pin(project::up(*args, session)).await,
         Verb::Run(args) => run::run(*args, session).await,
         Verb::Ps(args) => show::ps(args, session).await,
         Verb::Show(args) => show::show(args, session).await,
@@ -227,6 +232,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Init(_) => "create a cell".into(),
         Verb::Join(_) => "join the cell".into(),
         Verb::Dev => "start a development cell".into(),
+        Verb::Up(args) => args.action(),
         Verb::Run(args) => args.action(),
         Verb::Ps(_) => "list jobs".into(),
         Verb::Show(args) => format!("show {}", args.targets),

@@ -36,9 +36,10 @@ use std::{ffi::OsString, io::Write as _, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _};
 use jobtext::printable;
+use model::error::ErrorCode;
 
 use crate::{
-    args::Cli,
+    args::{Cli, compose::Translation},
     failure::Failure,
     output::Output,
     runtime::{Need, Runtime},
@@ -46,6 +47,9 @@ use crate::{
 
 /// The verb for the scripts in `packaging`. It is absent from help and completions.
 const PACKAGE_VERB: &str = "package";
+
+/// The verb whose arguments are translated instead of parsed.
+const COMPOSE_VERB: &str = "compose";
 
 /// The implementation of [`say!`].
 pub fn print_message(text: &str) {
@@ -60,7 +64,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static d
     if let Some(runtime) = runtime {
         runtime::set(runtime);
     }
-    let args = args::short_forms::expand(args);
+    let mut args = args::short_forms::expand(args);
     if let [_, verb, line @ ..] = args.as_slice()
         && verb == commands::completion::VERB
     {
@@ -73,8 +77,29 @@ pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static d
         let result = runtime::get(Need::Agent).and_then(|runtime| runtime.package(step));
         return report(&Output::new(false), "run this step of the package", result, 1);
     }
-    let args = args::jobs::run::words::make_explicit(args);
-    let matches = Cli::command().try_get_matches_from(&args);
+    let mut tolerates_no_jobs = false;
+    if let Some(at) = args::short_forms::verb_position(&args, COMPOSE_VERB) {
+        let out = Output::new(args.iter().any(|arg| arg == "--json"));
+        let words = match args::compose::translate(&args[at + 1..]) {
+            Ok(Translation::Text(text)) => return report(&out, "print", out.print_text(&text), 1),
+            Ok(Translation::Call(call)) => {
+                tolerates_no_jobs = call.tolerates_no_jobs();
+                commands::jobs::project::choose(*call)
+            }
+            Err(why) => Err(Failure::Arguments(why.to_string())),
+        };
+        args.truncate(at);
+        match words {
+            Ok(words) => args.extend(words),
+            Err(why) => return report(&out, "run this Compose command", Err(why), 1),
+        }
+    }
+    let mut args = args::jobs::run::words::make_explicit(args);
+    let mut matches = Cli::command().try_get_matches_from(&args);
+    while let Some(repaired) = matches.as_ref().err().and_then(|why| args::compose::repair(why, &args)) {
+        args = repaired;
+        matches = Cli::command().try_get_matches_from(&args);
+    }
     // Building all verbs takes 2 ms, and only help and errors need them.
     let matches = matches.or_else(|_| args::help::examples_first(Cli::built()).try_get_matches_from(&args));
     let parsed = matches.and_then(|mut matches| {
@@ -102,6 +127,14 @@ pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static d
                 _ => 1,
             };
             let mut result = commands::run(cli, &out);
+            if let Err(Failure::Refused(why)) = &result
+                && why.code == ErrorCode::NotFound
+                && tolerates_no_jobs
+                && !out.is_json()
+            {
+                say!("note: {}", output::printable(&why.message));
+                result = Ok(());
+            }
             if runtime.is_none() {
                 result = result.map_err(Failure::for_standalone_client);
             }

@@ -35,7 +35,7 @@ use serde_json::Value;
 pub use self::{
     lookup::{DeclaredService, find_service},
     message::{Message, Place, Source, clean_path},
-    stack::{convert, stack_name},
+    stack::{Outline, ServiceName, convert, outline, stack_name},
     units::job_name,
     words::Advice,
 };

@@ -95,6 +95,52 @@ pub fn stack_name(input: &Input, disk: &dyn Disk) -> Result<String, Vec<Message>
     Ok(name)
 }
 
+/// The names in a project's Compose files.
+#[derive(Debug, Clone)]
+pub struct Outline {
+    /// The name of the stack.
+    pub stack: String,
+    /// All services, whatever their profiles.
+    pub services: Vec<ServiceName>,
+}
+
+/// The names that belong to a service.
+#[derive(Debug, Clone)]
+pub struct ServiceName {
+    /// The name in the Compose file.
+    pub name: String,
+    /// The name of the service's job.
+    pub job: String,
+    /// The profiles that select the service.
+    pub profiles: Vec<String>,
+}
+
+impl Outline {
+    /// Finds a service. `my-db` also finds `my_db`, because both would be the same job.
+    pub fn service(&self, name: &str) -> Option<&ServiceName> {
+        self.services.iter().find(|service| label(&service.name) == label(name))
+    }
+}
+
+/// Like [`stack_name`], but also returns the services. Their errors are left for [`convert`] to report.
+///
+/// # Errors
+/// Fails if the files cannot be loaded.
+pub fn outline(input: &Input, disk: &dyn Disk) -> Result<Outline, Vec<Message>> {
+    let stack = stack_name(input, disk)?;
+    let (top, _) = load_for_name(input, disk).map_err(|error| vec![error])?;
+    let mut services = Vec::new();
+    for (name, node) in top.get("services").and_then(|all| all.entries().ok()).into_iter().flatten() {
+        let profiles = node.items_of("profiles").unwrap_or_default();
+        services.push(ServiceName {
+            name: name.to_owned(),
+            job: label(&format!("{stack}-{name}")),
+            profiles: profiles.iter().filter_map(|profile| profile.as_text()).map(String::from).collect(),
+        });
+    }
+    Ok(Outline { stack, services })
+}
+
 fn stack_label(project_name: Option<&String>) -> String {
     project_name.map(|name| label(name)).unwrap_or_default()
 }

@@ -7,6 +7,7 @@ pub(crate) mod select;
 pub(crate) mod show;
 pub(crate) mod stack;
 pub(crate) mod targets;
+pub(crate) mod up;
 pub(crate) mod update;
 pub(crate) mod wait;
 pub(crate) mod wait_options;

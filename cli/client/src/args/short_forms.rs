@@ -18,6 +18,9 @@ const NEED_AN_ARGUMENT: [&str; 2] = ["cell context use", "volume store set"];
 pub(crate) fn expand(line: impl IntoIterator<Item = impl Into<OsString>>) -> Vec<OsString> {
     let mut line: Vec<OsString> = line.into_iter().map(Into::into).collect();
     insert_show(&mut line);
+    if let Some(at) = verb_position(&line, "config") {
+        line.insert(at, "compose".into());
+    }
     mark_shown_job(&mut line);
     expand_verb(&mut line);
     replace_stack_verb(&mut line);
@@ -26,7 +29,12 @@ pub(crate) fn expand(line: impl IntoIterator<Item = impl Into<OsString>>) -> Vec
 
 /// Whether the line's verb is spelled `verb`. clap does not report which alias was typed.
 pub(crate) fn has_verb(line: &[OsString], verb: &str) -> bool {
-    word_positions(line).into_iter().next().is_some_and(|at| line[at] == verb)
+    verb_position(line, verb).is_some()
+}
+
+/// Returns the position of the line's verb, if it is spelled `verb`.
+pub(crate) fn verb_position(line: &[OsString], verb: &str) -> Option<usize> {
+    word_positions(line).into_iter().next().filter(|at| line[*at] == verb)
 }
 
 /// Replaces a verb of `SHORT_FORMS`, and then a command of `RENAMED`, even after `help`.

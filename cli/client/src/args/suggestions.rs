@@ -6,7 +6,7 @@ use api::short_forms::{SHORT_FORMS, full_command};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use model::util::text::nearest;
 
-use super::{Cli, short_forms::word_positions};
+use super::{Cli, compose, short_forms::word_positions};
 
 /// Verbs that stop or delete something. They must never be suggested as the correction of a typo.
 const DESTRUCTIVE: &[&str] = &[
@@ -16,21 +16,45 @@ const DESTRUCTIVE: &[&str] = &[
 
 /// Verbs that people know from other tools or from 2.0.0, with their covey equivalents.
 const USUAL_VERBS: &[(&[&str], &str)] = &[
-    (&["list", "get"], "ps"),
-    (&["deploy", "submit", "create", "update", "compose", "job compose", "stack deploy"], "run FILE"),
-    (&["delete", "remove"], "rm NAME"),
+    (&["list", "get", "container", "service", "apps", "machine", "stack ps", "stack services", "port"], "ps"),
+    (&["deploy", "launch", "stack deploy"], "up', or for a job file 'covey run FILE"),
+    (&["submit", "create", "update", "job compose"], "run FILE"),
+    (&["help compose"], "compose --help"),
+    (
+        &["build", "buildx", "image build"],
+        "compose build', or 'docker build' and then 'covey image push IMAGE",
+    ),
+    (&["tag", "image tag"], "image push IMAGE --name REF"),
+    (&["ssh", "console", "shell", "attach", "debug"], "exec NAME sh"),
+    (&["open", "dashboard"], "ui', or for the address of a service 'covey ps"),
+    (&["proxy"], "task port-forward NAME PORT"),
+    (&["releases", "get releases", "rollout history"], "stack history"),
+    (&["rollout undo"], "rollback NAME"),
+    (&["rollout restart"], "restart NAME"),
+    (&["rollout status"], "wait NAME"),
+    (&["get events"], "report events"),
+    (&["get pods", "get pod", "get po"], "ps', or for single tasks 'covey task ls"),
+    (&["info", "cluster-info", "system info"], "cell show"),
+    (&["system", "prune"], "image prune', 'covey volume prune' or 'covey report usage"),
+    (&["swarm"], "init' or 'covey join"),
+    (&["uncordon"], "node undrain NODE"),
+    (&["unpause"], "start NAME"),
+    (&["network", "networks"], "job endpoints"),
+    (&["volume create"], "run -v NAME:PATH IMAGE"),
+    (&["secrets set", "secrets import"], "env set NAME=VALUE', or 'covey secret set NAME < FILE"),
+    (&["delete", "remove", "destroy"], "rm NAME"),
     (&["kill"], "stop NAME"),
     (&["edit", "patch"], "set JOB KEY=VALUE"),
     (&["rollout"], "wait JOB', 'covey rollback JOB' or 'covey job history JOB"),
     (&["rmi"], "image rm REF"),
     (&["load"], "image load FILE"),
-    (&["images", "image list", "image show"], "image ls"),
+    (&["images", "image list", "image show", "image inspect"], "image ls"),
     (&["push"], "image push IMAGE"),
-    (&["pull"], "image pull REF"),
-    (&["volumes", "volume list", "volume show"], "volume ls"),
-    (&["secrets", "secret list", "secret show"], "secret ls"),
+    (&["pull"], "image pull REF', or for a Compose file 'covey compose pull"),
+    (&["volumes", "volume list", "volume show", "volume inspect", "get pv", "get pvc"], "volume ls"),
+    (&["secrets", "secret list", "secret show", "get secrets"], "secret ls"),
     (&["users", "user list", "user show"], "user ls"),
-    (&["node list"], "node ls"),
+    (&["node list", "get nodes", "get node", "get no"], "node ls"),
     (&["stats"], "report top"),
     (&["node add", "node join"], "init', which prints the line for the new machine, or 'covey join --help"),
     (&["cordon", "node cordon"], "node drain NODE"),
@@ -77,7 +101,7 @@ const NAMED: &[(&[&str], &str)] = &[
 ];
 
 /// Verbs whose arguments end with a command for the container.
-const TAKE_COMMANDS: &[&str] = &["run", "up", "apply", "exec"];
+const TAKE_COMMANDS: &[&str] = &["run", "exec"];
 
 /// A shorter word does not count as an abbreviation.
 const MIN_PREFIX_LENGTH: usize = 3;
@@ -97,14 +121,20 @@ pub(crate) fn improve(mut error: clap::Error, line: &[OsString]) -> clap::Error 
     if !words.iter().take(2).any(|word| TAKE_COMMANDS.contains(word)) {
         remove_double_dash_tip(&mut error);
     }
+    let is_project_option = ["-f", "--file", "-p", "--project-name"].contains(&wrong.as_str())
+        && line.get(1).is_some_and(|first| first == wrong.as_str());
+    let for_project = is_project_option.then(|| format!("try 'covey compose {wrong} …'"));
     let mut paths = (1..=words.len()).map(|length| [&words[..length], &[wrong.as_str()]].concat());
-    if let Some(tip) = paths.find_map(|path| look_up(REMOVED, &path)) {
+    let removed = paths.find_map(|path| look_up(REMOVED, &path)).map(String::from);
+    if let Some(tip) = removed.or_else(|| compose::tip(&error, line)).or(for_project) {
+        error.remove(ContextKind::SuggestedArg);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
         return error;
     }
     let Some(at) = words.iter().position(|word| *word == wrong) else { return error };
     let mut close = close_verbs(&words[..at], &wrong);
-    let usual = look_up(USUAL_VERBS, &words[..=at]).map(|verb| format!("try 'covey {verb}'"));
+    let with_next = words.get(..=at + 1).and_then(|words| look_up(USUAL_VERBS, words));
+    let usual = with_next.or(look_up(USUAL_VERBS, &words[..=at])).map(|verb| format!("try 'covey {verb}'"));
     let named = look_up(NAMED, &words[..at]).filter(|_| close.is_empty() && at + 1 == words.len());
     let named = named.map(|tip| format!("try {}", tip.replace("NAME", &wrong)));
     close.retain(|verb| !DESTRUCTIVE.contains(&verb.as_str()));
@@ -177,6 +207,9 @@ mod tests {
     #[test]
     fn habits_from_other_tools_get_only_tips_that_help() {
         assert!(message("covey delete web").contains("covey rm NAME"));
+        assert!(message("covey get nodes").contains("covey node ls"));
+        assert!(message("covey ssh web").contains("covey exec"));
+        assert!(message("covey up --watch").contains("does not watch files"));
         assert!(!message("covey scale web --replicas 2").contains("as a value"));
     }
 

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::args::{
     jobs::wait_options::effect_options,
-    values::names::{TaskName, VolumeName},
+    values::names::{Target, TaskName, VolumeName},
 };
 
 #[derive(Debug, Subcommand)]
@@ -25,18 +25,18 @@ pub(crate) enum Volume {
     #[command(after_help = "Example: covey volume backup db/0")]
     #[command(args = effect_options())]
     Backup {
-        /// The task
+        /// The task, or the name of a job or a volume that only one task has
         #[arg(value_name = "JOB/INDEX")]
-        task: TaskName,
+        task: Target,
     },
     /// List the backups of a task, newest first
     ///
     /// ORIGIN changes when the task gets other volumes, such as empty ones after the loss of its node.
     #[command(after_help = "Example: covey volume backups db/0")]
     Backups {
-        /// The task
+        /// The task, or the name of a job or a volume that only one task has
         #[arg(value_name = "JOB/INDEX")]
-        task: TaskName,
+        task: Target,
     },
     /// Restore a task's volumes from a backup
     ///

@@ -3,6 +3,7 @@
 pub(crate) mod change;
 pub(crate) mod goal;
 pub(crate) mod once;
+pub(crate) mod project;
 pub(crate) mod render;
 pub(crate) mod run;
 pub(crate) mod schema;

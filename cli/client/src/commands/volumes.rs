@@ -25,9 +25,11 @@ use crate::{
 pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failure> {
     match args {
         Volume::Backup { task } => {
+            let task = super::jobs::project::task_with_volumes(task, session).await?;
             session.show(calls::BackUpVolumes { job: task.job, index: task.index }, output::backed_up).await
         }
         Volume::Backups { task } => {
+            let task = super::jobs::project::task_with_volumes(task, session).await?;
             session.show(calls::ListBackups { job: task.job, index: task.index }, output::backups).await
         }
         Volume::Restore { task, backup, on, replace } => {

@@ -6,6 +6,7 @@ mod disk;
 mod in_place;
 pub(crate) mod lookup;
 mod record;
+pub(crate) mod services;
 pub(crate) mod stored;
 
 use std::{
@@ -62,6 +63,14 @@ pub(crate) struct Request<'a> {
     pub(crate) on_changes: OnChanges,
 }
 
+impl Request<'_> {
+    /// Returns the overrides for one job, including its `--scale`.
+    fn sets_of(&self, job: &str) -> Vec<DocumentOverride> {
+        let count = self.options.selection.counts.get(job).map(|count| DocumentOverride::count(*count));
+        self.sets.iter().cloned().chain(count).collect()
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// The jobs are only displayed, so nothing is built and the cell need not be reachable.
@@ -80,6 +89,8 @@ pub(crate) struct Converted {
     pub(crate) predecessors: Vec<Predecessor>,
     /// The names of the owner's jobs that have not ended.
     pub(crate) running: Vec<String>,
+    /// The jobs that the user has not selected.
+    pub(crate) left_out: Vec<String>,
     /// The images of the services with `build`.
     pub(crate) builds: BTreeSet<String>,
     pub(crate) places: Places,
@@ -166,7 +177,8 @@ pub(crate) async fn read(
     // The option also helps if the conversion fails because it cannot read a folder.
     let offered = converter.convert(&facts);
     converter.site.mention_option();
-    let offered = offered?;
+    let mut offered = offered?;
+    services::select(&mut offered.stack, &request.options.selection);
     for key in request.options.ignore.iter().filter(|key| !offered.stack.ignored.contains(*key)) {
         say!("note: --ignore {} has no effect, because covey refuses nothing of that name", printable(key));
     }
@@ -174,7 +186,8 @@ pub(crate) async fn read(
         offered.check_size()?;
     }
     converter.settle_changes(&offered, request, purpose)?;
-    let draft = converter.convert(&facts)?.stack;
+    let mut draft = converter.convert(&facts)?.stack;
+    services::select(&mut draft, &request.options.selection);
     check(&draft, |key| key != "domain").map_err(Failure::Configuration)?;
     note_outside_paths(&draft, &disk);
     let jobs = match cell {
@@ -201,9 +214,14 @@ pub(crate) async fn read(
             Vec::new()
         }
     };
-    let last = converter.convert(&facts)?;
+    let mut last = converter.convert(&facts)?;
+    let others = services::select(&mut last.stack, &request.options.selection);
+    let left_out: Vec<String> = others.into_iter().map(|job| job.name).collect();
     check(&last.stack, |_| true).map_err(Failure::Configuration)?;
-    let Finished { files, release, patch } = converter.finish(&last, request, &facts)?;
+    let Finished { files, mut release, patch } = converter.finish(&last, request, &facts)?;
+    if let Some(release) = &mut release {
+        release.edits.extend(converter.edits_of(&left_out));
+    }
     let stack = last.stack;
     let new = stack.jobs.iter().filter(|job| jobs.iter().all(|known| known.name != job.name));
     let mut notes: Vec<&Message> = stack.notes.iter().chain(new.flat_map(|job| &job.remarks)).collect();
@@ -227,6 +245,7 @@ pub(crate) async fn read(
     let running = jobs.iter().filter(|job| !job.has_ended()).map(|job| job.name.clone()).collect();
     Ok(Converted {
         builds,
+        left_out,
         files,
         origin,
         predecessors: stack.predecessors,
@@ -240,16 +259,8 @@ pub(crate) async fn read(
 
 /// Returns the name of the stack that the files describe, without converting its services.
 pub(crate) fn stack_name(files: &[String]) -> Result<String, Failure> {
-    let request = Request {
-        files,
-        options: &ComposeOptions::default(),
-        owner: None,
-        sets: &[],
-        on_changes: OnChanges::Ask,
-    };
-    let (input, first) = input(&request, Purpose::Show)?;
-    let disk = RealDisk::new(Readable::new(first.parent().unwrap_or(&first), &input.files));
-    compose::stack_name(&input, &disk).map_err(failure)
+    let options = services::CHOSEN.get().map(|chosen| chosen.options.clone()).unwrap_or_default();
+    Ok(services::outline(files, &options)?.stack)
 }
 
 /// Lists what the files read outside their folder, before any of it is sent.

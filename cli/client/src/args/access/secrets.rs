@@ -17,6 +17,7 @@ pub(crate) enum Secret {
     /// On a terminal, covey asks for the value and does not show what you type.
     #[command(after_help = "Example: covey secret set db-password < password.txt")]
     #[command(args = effect_options())]
+    #[command(alias = "create")]
     Set {
         #[arg(value_name = "[OWNER/]NAME", value_parser = parse_name)]
         secret: JobName,
@@ -34,6 +35,11 @@ pub(crate) enum Secret {
 }
 
 fn parse_name(text: &str) -> Result<JobName, String> {
+    if let Some((name, _)) = text.split_once('=') {
+        return Err(format!(
+            "other users can see a command line, so the value comes from standard input: covey secret set {name} < FILE"
+        ));
+    }
     let secret = JobName::split(text);
     match is_secret_name(&secret.name) && secret.owner.as_deref() != Some("") {
         true => Ok(secret),

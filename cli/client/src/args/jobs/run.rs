@@ -44,7 +44,7 @@ use crate::{args::number, jobfile::DocumentOverride};
 ///
 /// Words after the image are passed to its entry point, as in Docker. A command after -- replaces the entry
 /// point.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 #[command(
     after_help = "Examples:\n  covey run web.toml --wait --timeout 1m\n  covey run web.toml --count 3 --set \
                         task.memory=64MiB\n  sed s/v1/v2/ web.toml | covey run -\n  covey run -it alpine:3 sh\n  \
@@ -73,7 +73,7 @@ pub(crate) struct Run {
     /// Run the image in the background, as the jobs of a file always do
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Treat every source as a file, as `covey up` and `covey apply` do
+    /// Treat every source as a file, as `covey apply` does
     #[arg(long, hide = true)]
     pub(crate) no_image: bool,
     /// Only create: fail if the job exists

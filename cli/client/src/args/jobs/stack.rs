@@ -22,6 +22,9 @@ pub(crate) struct ComposeOptions {
     /// Do not ask before services switch between a folder and a volume
     #[arg(long, short, help_heading = "Compose files")]
     pub(crate) yes: bool,
+    // Only `covey up` selects services.
+    #[arg(skip)]
+    pub(crate) selection: super::up::Selection,
     /// Include services with this profile; may be repeated
     #[arg(long, value_name = "NAME", help_heading = "Compose files")]
     pub(crate) profile: Vec<String>,

@@ -14,7 +14,7 @@ const PATH_BEGINNINGS: [&str; 3] = ["/", "./", "../"];
 // Both fields are optional. A verb that needs a target adds `#[command(mut_arg("names", required))]`.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Targets {
-    /// Jobs, tasks (JOB/INDEX), stacks or files; job:NAME and stack:NAME are explicit
+    /// Jobs, services, tasks (JOB/INDEX), stacks or files; job:NAME and stack:NAME are explicit
     #[arg(value_name = "NAME")]
     pub(crate) names: Vec<Name>,
     /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
@@ -61,6 +61,8 @@ pub(crate) enum Name {
     /// `stack:NAME`.
     #[display("the stack {_0}")]
     Stack(JobName),
+    /// A name such as `my_db`, which only a Compose service can have.
+    Service(String),
     /// A job file, a Compose file or a Starlark configuration.
     File(String),
 }
@@ -81,7 +83,12 @@ impl FromStr for Name {
         if is_file {
             return Ok(Name::File(text.to_owned()));
         }
-        let target: Target = text.parse()?;
+        let is_service = text.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
+        let target = match text.parse::<Target>() {
+            Err(_) if is_service => return Ok(Name::Service(text.to_owned())),
+            parsed => parsed?,
+        };
         match target.index {
             Some(_) => Ok(Name::Job(target)),
             None => Ok(Name::JobOrStack(target.job)),

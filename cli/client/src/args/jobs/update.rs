@@ -28,6 +28,8 @@ pub(crate) struct OfJob {
 ///
 /// A stack returns to its previous release, or to the one that you give. `covey stack history` lists them. Steps such as
 /// migrations are not undone. Unless you give a release, a service with a volume stays on its new image.
+///
+/// Without a name, covey looks for compose.yaml in this directory and above it.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey rollback web\n  covey rollback web 4\n  covey rollback shop --wait"
@@ -35,7 +37,7 @@ pub(crate) struct OfJob {
 #[command(override_usage = "covey rollback [OPTIONS] [NAME]... [VERSION]")]
 pub(crate) struct Rollback {
     /// Jobs, stacks or files. A version or release may follow one name [default: the one that ran previously]
-    #[arg(value_name = "NAME", required_unless_present = "selector")]
+    #[arg(value_name = "NAME")]
     words: Vec<String>,
     /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
     #[arg(short = 'l', long, value_name = "SELECTOR")]
@@ -45,6 +47,15 @@ pub(crate) struct Rollback {
 }
 
 impl Rollback {
+    /// Whether the user has given at most the number of a release.
+    pub(crate) fn lacks_target(&self) -> bool {
+        self.selector.is_none() && self.words.iter().all(|word| word.parse::<u64>().is_ok())
+    }
+
+    pub(crate) fn add_files(&mut self, files: Vec<String>) {
+        self.words.splice(..0, files);
+    }
+
     /// Returns the targets and the version. A single word is a name, because a job can be named `v2`.
     pub(crate) fn split(&self) -> Result<(Targets, Option<u64>), String> {
         let to = self.words.last().filter(|_| self.words.len() > 1).and_then(|word| version(word).ok());
@@ -90,7 +101,8 @@ impl Diff {
     /// Returns the files and the other targets. A job file can have any name here, as for `covey run`.
     pub(crate) fn split(&self) -> Result<(Vec<String>, Targets), String> {
         let is_file = |word: &String| {
-            Path::new(word).is_file() || matches!(word.parse::<Name>(), Ok(Name::File(_)) | Err(_))
+            Path::new(word).is_file()
+                || matches!(word.parse::<Name>(), Ok(Name::File(_) | Name::Service(_)) | Err(_))
         };
         let (files, names): (Vec<String>, Vec<String>) = self.words.iter().cloned().partition(is_file);
         Ok((files, Targets::of_jobs(&names, self.selector.as_ref())?))
@@ -105,6 +117,8 @@ impl Diff {
 ///
 /// `task.memory=1GiB` sets both the request and the limit. `task.memory.max=4GiB` sets only the limit, and the request
 /// follows the measured use. `task.memory={}` makes both automatic again. The same applies to `task.cpu`.
+///
+/// A key that begins with a capital is a variable: `MODE=full` stands for `task.env.MODE=full`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey set web task.memory.max=4GiB\n  covey set web task.image=app:2 --wait\n  covey set \
@@ -142,7 +156,10 @@ impl Set {
         let (names, words) = self.words.split_at(first_value);
         let mut values = Vec::new();
         for word in words {
-            values.push(DocumentOverride::positional(word).map_err(|why| format!("`{word}`: {why}"))?);
+            // No key of a job has capitals.
+            let is_variable = word.starts_with(|c: char| c.is_ascii_uppercase());
+            let text = if is_variable { format!("task.env.{word}") } else { word.clone() };
+            values.push(DocumentOverride::positional(&text).map_err(|why| format!("`{word}`: {why}"))?);
         }
         Ok((Targets::of_jobs(names, self.selector.as_ref())?, values))
     }

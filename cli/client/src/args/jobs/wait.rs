@@ -3,10 +3,7 @@
 use api::JobName;
 use clap::{Args, ValueEnum};
 
-use super::{
-    targets::{Targets, required},
-    wait_options::WaitOptions,
-};
+use super::{targets::Targets, wait_options::WaitOptions};
 use crate::args::values::times::DurationArg;
 
 /// Wait until jobs are ready, stopped or gone
@@ -15,9 +12,10 @@ use crate::args::values::times::DurationArg;
 /// healthy, or all tasks of a batch job have succeeded. For `ready`, a task stands for its whole job.
 ///
 /// The command exits with 1 if a job cannot become ready, or after --timeout. It changes nothing.
+///
+/// Without a name, covey looks for compose.yaml in this directory and above it.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey wait shop --timeout 2m\n  covey wait web --for stopped")]
-#[command(mut_arg("names", required))]
 pub(crate) struct Wait {
     #[command(flatten)]
     pub(crate) targets: Targets,

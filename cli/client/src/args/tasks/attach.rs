@@ -16,13 +16,16 @@ use crate::args::{jobs::targets::Targets, values::names::Target};
 /// Exit code: that of the command; 128 plus the signal number if a signal killed it; 125 if covey could not run it.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey exec web/0 -- cat /etc/hosts\n  covey exec -t web -- sh\n  covey exec --user 0 db/0 -- \
+    after_help = "Examples:\n  covey exec web/0 -- cat /etc/hosts\n  covey exec web sh\n  covey exec --user 0 db/0 -- \
                         pg_dump app > app.sql\n  covey exec db/0 -- psql app < app.sql"
 )]
 pub(crate) struct Exec {
-    /// Allocate a terminal, for shells and other interactive programs
+    /// Allocate a terminal [default: if standard input and output are terminals]
     #[arg(short, long)]
     pub(crate) tty: bool,
+    /// Do not allocate a terminal
+    #[arg(short = 'T', long)]
+    pub(crate) no_tty: bool,
     /// For users of docker and kubectl. It has no effect: standard input is always connected
     #[arg(short, long, hide = true)]
     pub(crate) interactive: bool,

@@ -52,10 +52,11 @@ use crate::{
 const START_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the task and exits with its exit code, or starts a service.
-pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn once(mut args: args::Run, session: &Session) -> Result<(), Failure> {
     if let Some(found) = service::find(&args)? {
         return Box::pin(service::run(args, found, session)).await;
     }
+    read_env_files(&mut args)?;
     check_options(&args, session)?;
     let file = define(&args, session)?;
     let owner = args.owner.clone();
@@ -107,9 +108,23 @@ async fn run_and_remove(args: &args::Run, mut file: JobFile, session: &Session) 
     ended
 }
 
+/// Turns the lines of each `--env-file` into `-e` options. As in `docker run`, quotes are part of the value.
+fn read_env_files(args: &mut args::Run) -> Result<(), Failure> {
+    let mut variables = Vec::new();
+    for path in std::mem::take(&mut args.compose.env_file) {
+        let unreadable = |source| jobfile::JobFileError::Read { file: path.display().to_string(), source };
+        let text = std::fs::read_to_string(&path).map_err(unreadable)?;
+        let lines =
+            text.lines().map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        variables.extend(lines.map(String::from));
+    }
+    args.image.env.splice(..0, variables);
+    Ok(())
+}
+
 fn check_options(args: &args::Run, session: &Session) -> Result<(), Failure> {
     let message = if args.prune || args.compose.is_set() || !args.file.is_empty() {
-        "--file, --prune, --stack, --profile and --env-file do not apply to an image"
+        "--file, --prune, --stack and --profile do not apply to an image"
     } else if args.detach {
         return Ok(());
     } else if args.create || args.waiting.wait || args.count.is_some() {

@@ -81,7 +81,7 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
         let jobs = configuration::read(&args.sources, &args.allow_read, &sets, session).await?;
         Prepared { jobs, ..Prepared::default() }
     };
-    let Prepared { jobs: described, places, release, patch } = prepared;
+    let Prepared { jobs: described, places, left_out, release, patch } = prepared;
     described.iter().for_each(|it| note_paths_without_backup(&it.file.job));
     if args.dry_run {
         let changes = update::changes(&described, args.owner, session).await;
@@ -98,7 +98,7 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
         targets.push((file.job, name));
     }
     let is_one = jobs.len() == 1 && jobs.iter().all(|job| job.origin.is_none());
-    let is_release = release.is_some();
+    let is_pruned_by_release = release.as_ref().is_some_and(|release| release.prune);
     let call = calls::RunAll {
         jobs,
         owner: args.owner.clone(),
@@ -114,16 +114,18 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
     if is_one {
         done = json!(all.clone().into_only_job());
     }
-    let SubmittedAll { jobs: submitted, dropped, notes, release } = all;
+    let SubmittedAll { jobs: submitted, mut dropped, notes, release } = all;
+    dropped.retain(|name| !left_out.contains(name));
     print_notes(&notes);
-    if args.prune && !is_release {
+    if args.prune && !is_pruned_by_release {
         for name in &dropped {
             let job = JobName { owner: args.owner.clone(), name: name.clone() };
             session.ask(calls::Stop { job, index: None, prune: true }).await?;
         }
     }
     let lines = targets.iter().zip(&submitted).map(|((_, job), done)| report(&job.name, done));
-    let text = lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune, is_release);
+    let text =
+        lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune, is_pruned_by_release);
     session.out.print_unless_json(&text)?;
     let waiting = follow_release(release, args.owner.clone(), args.waiting, session).await;
     let waiting = waiting.map_err(|why| with_line(why, &args.sources, &places))?;

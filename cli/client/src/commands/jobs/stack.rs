@@ -28,6 +28,8 @@ use crate::{
 pub(crate) struct Prepared {
     pub(crate) jobs: Vec<Described>,
     pub(crate) places: Places,
+    /// The jobs of the stack that `covey up SERVICE` leaves as they are.
+    pub(crate) left_out: Vec<String>,
     /// Set for Compose files, if the cell records releases.
     pub(crate) release: Option<Box<ReleaseInputs>>,
     /// The changes of the stack's source, as the lines of a patch.
@@ -40,7 +42,13 @@ pub(crate) async fn preview(request: &Request<'_>, session: &Session) -> Result<
     configuration::note_uncompared_secrets(&converted);
     let places = take(&mut converted.places);
     let patch = take(&mut converted.patch);
-    Ok(Prepared { jobs: configuration::of_stack(converted), places, release: None, patch })
+    Ok(Prepared {
+        jobs: configuration::of_stack(converted),
+        places,
+        left_out: Vec::new(),
+        release: None,
+        patch,
+    })
 }
 
 /// Converts Compose files into a release, and builds its images.
@@ -56,20 +64,22 @@ pub(crate) async fn prepare(
     replace_predecessors(&converted, release.as_deref_mut(), args, session).await?;
     let secrets = take(&mut converted.secrets);
     let places = take(&mut converted.places);
+    let left_out = take(&mut converted.left_out);
     let jobs = configuration::of_stack(converted);
     match &mut release {
         Some(release) => {
             release.secrets =
                 secrets.into_iter().map(|(name, value)| (name, Secret::encode(&value))).collect();
             release.message.clone_from(&args.message);
-            release.prune = args.prune;
+            // The cell would take the jobs that are left out for dropped ones.
+            release.prune = args.prune && left_out.is_empty();
         }
         None => {
             say!("note: the cell stores no release, source or variables until `covey cell upgrade --finish`");
             set_secrets(secrets, &jobs, args, session).await.map_err(|why| places.add_to(why))?;
         }
     }
-    Ok(Prepared { jobs, places, release, patch: Vec::new() })
+    Ok(Prepared { jobs, places, left_out, release, patch: Vec::new() })
 }
 
 /// Sets a stack's secrets one by one, in a cell that records no releases yet.

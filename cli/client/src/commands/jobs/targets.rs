@@ -8,6 +8,7 @@ use std::{
 use api::{JobName, calls, documents::job::JobSummary, selector::Selector};
 use model::{error::ErrorCode, ids::base_name, job::stack::STACK_LABEL};
 
+use super::project;
 use crate::{
     args::{
         jobs::targets::{Name, Targets},
@@ -90,9 +91,18 @@ pub(crate) async fn resolve(targets: &Targets, session: &Session) -> Result<Reso
     if targets.is_empty() {
         return Err(Failure::Arguments("name a job, a task, a stack or a file, or use -l".to_owned()));
     }
-    if let ([Name::Job(target)], None) = (targets.names.as_slice(), &targets.selector) {
+    if let ([Name::Job(target)], None) = (targets.names.as_slice(), &targets.selector)
+        && !project::is_service(&target.job)
+    {
         let item = Item { target: target.clone(), summary: None, source: Source::Name };
         return Ok(Resolved { items: vec![item], stacks: Vec::new(), is_single: true });
+    }
+    for name in &targets.names {
+        if let Name::Service(name) = name
+            && !project::is_service(&JobName { owner: None, name: name.clone() })
+        {
+            return Err(invalid_name(name));
+        }
     }
     let jobs = session.read(calls::ListJobs {}).await?.items;
     resolve_among(targets, &jobs, session).await
@@ -105,7 +115,7 @@ pub(crate) async fn resolve_among(
     session: &Session,
 ) -> Result<Resolved, Failure> {
     let files = read_files(&targets.names, session).await?;
-    Listing { jobs, user: current_user() }.resolve(targets, &files)
+    Listing { jobs, user: current_user() }.resolve(&project::with_jobs(targets, jobs)?, &files)
 }
 
 /// The names that the files among the targets define.
@@ -153,6 +163,7 @@ impl Listing<'_> {
                 Name::JobOrStack(name) => self.job_or_stack(name)?,
                 Name::Job(target) => vec![self.named(target.clone())],
                 Name::Stack(stack) => self.stack(stack)?,
+                Name::Service(name) => return Err(invalid_name(name)),
                 Name::File(path) => self.file(path, files)?,
             });
         }
@@ -288,6 +299,11 @@ fn check_exists(item: &Item) -> Result<(), Failure> {
         ));
     }
     Ok(())
+}
+
+/// The error for a name that neither a job can have, nor a service has.
+fn invalid_name(name: &str) -> Failure {
+    Failure::Arguments(name.parse::<Target>().err().unwrap_or_default())
 }
 
 fn not_found(message: String) -> Failure {

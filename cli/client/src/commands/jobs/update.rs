@@ -141,7 +141,13 @@ pub(crate) async fn control(job: JobName, verb: UpdateVerb, session: &Session) -
 }
 
 pub(crate) async fn history(job: JobName, session: &Session) -> Result<(), Failure> {
-    let mut document = session.ask(calls::ListVersions { job }).await?;
+    let versions = session.ask(calls::ListVersions { job: job.clone() }).await;
+    if matches!(&versions, Err(Failure::Refused(why)) if why.code == model::error::ErrorCode::NotFound)
+        && let Ok(releases) = session.ask(calls::ListReleases { stack: job }).await
+    {
+        return session.out.print(&releases, |list| output::stacks::history(list, SystemTime::now()));
+    }
+    let mut document = versions?;
     hide_env(&mut document);
     session.out.print(&document, |list| output::history(list, SystemTime::now()))
 }

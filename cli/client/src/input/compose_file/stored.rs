@@ -220,7 +220,7 @@ impl<'a> Converter<'a> {
     ) -> Result<(), Failure> {
         let with_sets = |job: &compose::Job| {
             // The job may need its image to be valid.
-            let file = jobfile::from_document(job.document.clone(), "--set", request.sets);
+            let file = jobfile::from_document(job.document.clone(), "--set", &request.sets_of(&job.name));
             file.map_or_else(|_| job.document.clone(), |file| file.document)
         };
         let documents: Vec<Value> = draft.stack.jobs.iter().map(with_sets).collect();
@@ -256,6 +256,11 @@ impl<'a> Converter<'a> {
         Ok(())
     }
 
+    /// Returns the stored edits of these jobs.
+    pub(super) fn edits_of(&self, jobs: &[String]) -> Vec<Edit> {
+        self.source.edits.iter().filter(|edit| jobs.contains(&edit.job)).cloned().collect()
+    }
+
     /// Applies `--set` and the edits that stay to the last conversion, and assembles the release.
     pub(super) fn finish(
         &self,
@@ -280,7 +285,7 @@ impl<'a> Converter<'a> {
 
         let mut documents = Vec::new();
         for job in &stack.jobs {
-            let file = jobfile::from_document(job.document.clone(), "--set", request.sets)?;
+            let file = jobfile::from_document(job.document.clone(), "--set", &request.sets_of(&job.name))?;
             source.overrides.extend(Edit::between(&job.name, &job.document, &file.document));
             documents.push(file.document);
         }

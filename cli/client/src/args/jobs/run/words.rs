@@ -10,12 +10,12 @@ use clap::Parser as _;
 use super::has_file_extension;
 use crate::args::{Cli, Verb};
 
-/// The aliases of `run` that take only files. For Compose users, `up redis` names a service and must not pull an image.
-const FILE_VERBS: [&str; 2] = ["up", "apply"];
+/// The alias of `run` that takes only files.
+const FILE_VERB: &str = "apply";
 
 /// Rewrites the container's arguments as `--arg=WORD`, and adds `--no-image` after a verb that takes only files.
 pub(crate) fn make_explicit(mut words: Vec<OsString>) -> Vec<OsString> {
-    let is_file_verb = |word: &OsString| FILE_VERBS.iter().any(|verb| word == *verb);
+    let is_file_verb = |word: &OsString| word == FILE_VERB;
     let Some(verb) = words.iter().position(|word| word == "run" || is_file_verb(word)) else { return words };
     if is_file_verb(&words[verb]) {
         if matches!(Cli::try_parse_from(&words[..=verb]), Ok(Cli { verb: Verb::Run(_), .. })) {
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn up_never_runs_an_image() {
-        assert_eq!(rewritten("covey up -d redis"), "covey up --no-image -d redis");
+    fn apply_never_runs_an_image() {
+        assert_eq!(rewritten("covey apply -d redis"), "covey apply --no-image -d redis");
     }
 }

@@ -16,7 +16,7 @@ use crate::{
 /// In order of preference.
 const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
-/// Makes the Compose file the target of `logs`, `start` or `down`, if `line` names none.
+/// Makes the Compose file the target of `logs`, `start`, `wait`, `rollback` or `down`, if `line` names none.
 ///
 /// `stop`, `restart` and `rm` need a name, so that `covey stop $(covey ps -q …)` does nothing if the list is empty.
 pub(crate) fn add_default_target(verb: &mut Verb, line: &[OsString]) -> Result<(), Failure> {
@@ -24,6 +24,11 @@ pub(crate) fn add_default_target(verb: &mut Verb, line: &[OsString]) -> Result<(
     let targets = match verb {
         Verb::Logs(args) => &mut args.targets,
         Verb::Start(args) => &mut args.targets,
+        Verb::Wait(args) => &mut args.targets,
+        Verb::Rollback(args) if args.lacks_target() => {
+            args.add_files(find_files(advice)?);
+            return Ok(());
+        }
         Verb::Rm(args) if has_verb(line, "down") => &mut args.targets,
         _ => return Ok(()),
     };
@@ -43,10 +48,32 @@ pub(crate) fn files_of_default_stack() -> Result<Vec<String>, Failure> {
     find_files("name a stack")
 }
 
+/// Returns the files that [`default_files`] would, but prints nothing.
+pub(crate) fn files_if_any() -> Option<Vec<String>> {
+    files_of_variable().or_else(|| {
+        let here = env::current_dir().ok()?;
+        let file =
+            nearest(&here).filter(|file| file.starts_with(&here) || os::have_same_owner(file, &here))?;
+        Some(vec![file.display().to_string()])
+    })
+}
+
+/// Returns the Compose file in `directory`.
+pub(crate) fn files_in(directory: &Path) -> Result<Vec<String>, Failure> {
+    let file = NAMES.iter().map(|name| directory.join(name)).find(|file| file.is_file());
+    let missing = || Failure::Arguments(format!("there is no compose.yaml in {}", directory.display()));
+    Ok(vec![file.ok_or_else(missing)?.display().to_string()])
+}
+
+fn files_of_variable() -> Option<Vec<String>> {
+    let files = env::var("COMPOSE_FILE").ok().filter(|files| !files.is_empty())?;
+    Some(env::split_paths(&files).map(|file| file.display().to_string()).collect())
+}
+
 /// `advice` tells the user what to do if there is no file.
 fn find_files(advice: &str) -> Result<Vec<String>, Failure> {
-    if let Some(files) = env::var("COMPOSE_FILE").ok().filter(|files| !files.is_empty()) {
-        return Ok(env::split_paths(&files).map(|file| file.display().to_string()).collect());
+    if let Some(files) = files_of_variable() {
+        return Ok(files);
     }
     let here = env::current_dir().map_err(Failure::system("find the current directory"))?;
     let Some(file) = nearest(&here) else {

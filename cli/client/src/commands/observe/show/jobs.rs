@@ -28,13 +28,15 @@ use crate::{
     commands::jobs::targets::{Resolved, resolve, resolve_among},
     document,
     failure::Failure,
+    input::compose_file::services::CHOSEN,
     jobfile,
     output::{self, ListOptions, current_user, printable},
     session::Session,
 };
 
 pub(crate) async fn ps(args: Ps, session: &Session) -> Result<(), Failure> {
-    let all = args.all || !args.targets.names.is_empty();
+    // `covey compose ps` always has names, and scripts use it to learn what is running.
+    let all = args.all || (!args.targets.names.is_empty() && CHOSEN.get().is_none());
     let options = ListOptions { all, wide: args.wide.is_wide(), now: SystemTime::now() };
     let quiet = args.quiet && !session.out.is_json();
     let mut response = session.ask(calls::ListJobs {}).await?;

@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    io::{self, BufReader},
+    io::{self, BufReader, IsTerminal as _},
     thread,
 };
 
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     args::{tasks::attach::Exec, values::names::TaskName},
-    commands::jobs::targets::resolve,
+    commands::jobs::{project, targets::resolve},
     document,
     failure::Failure,
     os::{self, Input, SignalKind, signal},
@@ -28,7 +28,8 @@ use crate::{
 };
 
 pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
-    let (targets, command) = args.split().map_err(Failure::Arguments)?;
+    let (mut targets, command) = args.split().map_err(Failure::Arguments)?;
+    project::prefer_service(&mut targets);
     let mut resolved = resolve(&targets, session).await?;
     resolved.narrow("has a running task", |item| {
         item.summary.as_ref().is_some_and(|job| job.running > 0 || job.state.is(JobState::Sleeping))
@@ -38,8 +39,8 @@ pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
         return Err(Failure::Arguments(format!("several jobs match ({}): name one", jobs.join(", "))));
     };
     let task = super::running_task(item.target.clone(), session).await?;
-    let command =
-        TaskCommand { command, env: args.env, user: args.user, workdir: args.workdir, tty: args.tty };
+    let tty = !args.no_tty && (args.tty || (io::stdin().is_terminal() && io::stdout().is_terminal()));
+    let command = TaskCommand { command, env: args.env, user: args.user, workdir: args.workdir, tty };
     run_in_task(task, command, session).await
 }
 

@@ -1,0 +1,234 @@
+//! Lets commands name the services of the Compose project in the current folder.
+
+use std::{collections::BTreeMap, env, ffi::OsString, path::Path};
+
+use api::{JobName, calls, documents::job::JobSummary};
+use compose::{Outline, ServiceName};
+use model::{error::ErrorCode, job::stack::STACK_LABEL};
+
+use super::run::default_file::{default_files, files_if_any, files_in};
+use crate::{
+    args::{
+        Run, Verb,
+        compose::Call,
+        jobs::{
+            targets::{Name, Targets},
+            up::Up,
+        },
+        nouns::{Job, Report, Task},
+        tasks::attach::CopyPath,
+        values::names::{Target, TaskName},
+    },
+    context::remembered_owner,
+    failure::Failure,
+    input::compose_file::{
+        self, Request,
+        services::{CHOSEN, Chosen, outline, run_step},
+    },
+    output::{current_user, printable},
+    session::Session,
+};
+
+/// Makes the project of a `covey compose` line the one that all commands mean. Returns the translated command.
+pub(crate) fn choose(mut call: Call) -> Result<Vec<OsString>, Failure> {
+    if call.needs_files() {
+        if call.files.is_empty() {
+            call.files = match &call.directory {
+                Some(directory) if env::var_os("COMPOSE_FILE").is_none() => files_in(directory)?,
+                _ => default_files()?,
+            };
+        }
+        if !compose_file::is_compose(&call.files)? {
+            return Err(Failure::Arguments("the name of a Compose file must end in .yaml or .yml".into()));
+        }
+        let folder =
+            call.files.first().and_then(|file| Path::new(".").join(file).parent()?.canonicalize().ok());
+        if call.directory.as_ref().is_some_and(|directory| directory.canonicalize().ok() != folder) {
+            let message = "--project-directory must be the folder of the first Compose file, because covey \
+                           resolves paths there; move the file, or set the stack's name with -p";
+            return Err(Failure::Arguments(message.into()));
+        }
+        CHOSEN.get_or_init(|| Chosen { files: call.files.clone(), options: call.project.clone() });
+    }
+    let words = call.words().map_err(|why| Failure::Arguments(why.to_string()))?;
+    Ok(words.into_iter().map(OsString::from).collect())
+}
+
+/// Returns the project of this folder. A broken file must not keep the user from naming jobs.
+fn current() -> Result<Option<Outline>, Failure> {
+    if let Some(chosen) = CHOSEN.get() {
+        return outline(&chosen.files, &chosen.options).map(Some);
+    }
+    Ok(files_if_any().and_then(|files| outline(&files, &Default::default()).ok()))
+}
+
+fn find<'a>(project: &'a Outline, name: &str) -> Result<&'a ServiceName, Failure> {
+    project.service(name).ok_or_else(|| {
+        let names: Vec<&str> = project.services.iter().map(|service| service.name.as_str()).collect();
+        Failure::Arguments(format!("{} has no service {name}; it has {}", project.stack, names.join(", ")))
+    })
+}
+
+/// Whether `job` could mean a service. If not, the cell's jobs need not be listed.
+pub(super) fn is_service(job: &JobName) -> bool {
+    let has_service = |project: Outline| project.service(&job.name).is_some();
+    job.owner.is_none() && (CHOSEN.get().is_some() || current().ok().flatten().is_some_and(has_service))
+}
+
+/// Returns the job of the service `name`, if that is what the name means. Outside of `covey compose`, a job or a stack
+/// with this very name takes precedence, as it does in any other folder.
+fn job_of(name: &JobName, jobs: &[JobSummary]) -> Result<Option<JobName>, Failure> {
+    let Some(project) = current()?.filter(|_| is_service(name)) else { return Ok(None) };
+    let job = find(&project, &name.name)?.job.clone();
+    let is_namesake =
+        |other: &JobSummary| other.name == name.name || other.labels.get(STACK_LABEL) == Some(&name.name);
+    if CHOSEN.get().is_none() && jobs.iter().any(|other| other.owner == current_user() && is_namesake(other))
+    {
+        say!("note: {name} means the job or stack of that name; the service is {}", printable(&job));
+        return Ok(None);
+    }
+    Ok(Some(JobName { owner: remembered_owner(), name: job }))
+}
+
+/// Replaces the names of services by those of their jobs.
+pub(super) fn with_jobs(targets: &Targets, jobs: &[JobSummary]) -> Result<Targets, Failure> {
+    let mut targets = targets.clone();
+    for name in &mut targets.names {
+        let target = match &*name {
+            Name::JobOrStack(job) => Target { job: job.clone(), index: None },
+            // `job:NAME` is explicit.
+            Name::Job(target) if target.index.is_some() => target.clone(),
+            Name::Service(service) => {
+                Target { job: JobName { owner: None, name: service.clone() }, index: None }
+            }
+            Name::Job(_) | Name::Stack(_) | Name::File(_) => continue,
+        };
+        if let Some(job) = job_of(&target.job, jobs)? {
+            *name = Name::Job(Target { job, ..target });
+        }
+    }
+    Ok(targets)
+}
+
+/// Replaces the name of a service in a command that takes no [`Targets`].
+pub(crate) async fn name_jobs(verb: &mut Verb, session: &Session) -> Result<(), Failure> {
+    let job = match verb {
+        Verb::Job(Job::History(args)) => Some(&mut args.job),
+        Verb::Task(Task::Ls(args)) => args.job.as_mut(),
+        Verb::Task(Task::PortForward(args)) => Some(&mut args.target.job),
+        Verb::Task(Task::Cp(args)) => match (&mut args.source, &mut args.destination) {
+            (CopyPath::Task(target, _), _) | (_, CopyPath::Task(target, _)) => Some(&mut target.job),
+            _ => None,
+        },
+        Verb::Report(Report::Events(args)) => args.of.as_mut().map(|target| &mut target.job),
+        _ => None,
+    };
+    if let Some(job) = job.filter(|job| is_service(job)) {
+        let jobs = session.read(calls::ListJobs {}).await?.items;
+        if let Some(of_service) = job_of(job, &jobs)? {
+            *job = of_service;
+        }
+    }
+    Ok(())
+}
+
+/// For `covey exec`, which cannot mean a whole stack: prefers the service to the stack that has the same name.
+pub(crate) fn prefer_service(targets: &mut Targets) {
+    if let [name] = targets.names.as_mut_slice()
+        && let Name::JobOrStack(JobName { owner: None, name: word }) = name.clone()
+        && let Ok(Some(project)) = current()
+        && let Some(service) = project.service(&word).filter(|_| project.stack == word)
+    {
+        let job = JobName { owner: remembered_owner(), name: service.job.clone() };
+        *name = Name::Job(Target { job, index: None });
+    }
+}
+
+/// Returns the task that `target` means, which may also be the name of a volume, a service or a job.
+pub(crate) async fn task_with_volumes(target: Target, session: &Session) -> Result<TaskName, Failure> {
+    if let Some(index) = target.index {
+        return Ok(TaskName { job: target.job, index });
+    }
+    let JobName { owner, name } = target.job;
+    let owner = owner.or_else(remembered_owner);
+    let project = current()?;
+    let of_service = project.as_ref().and_then(|project| project.service(&name)).map(|service| &service.job);
+    let mut held = session.read(calls::ListVolumes {}).await?.items;
+    held.retain(|item| {
+        let volumes = &item.volumes;
+        let is_named =
+            volumes.job == name || Some(&volumes.job) == of_service || volumes.names.contains(&name);
+        is_named
+            && volumes.owner == owner.as_deref().unwrap_or(current_user())
+            && item.set_aside_from.is_none()
+    });
+    let stack = project.as_ref().map(|project| project.stack.clone());
+    if stack.is_some() && held.iter().any(|item| item.stack == stack) {
+        held.retain(|item| item.stack == stack);
+    }
+    let task = |job: String, index| TaskName { job: JobName { owner: owner.clone(), name: job }, index };
+    let mut tasks: Vec<TaskName> =
+        held.into_iter().map(|item| task(item.volumes.job, item.volumes.index)).collect();
+    tasks.sort_by_key(ToString::to_string);
+    tasks.dedup();
+    match tasks.as_slice() {
+        [task] => Ok(task.clone()),
+        [] => {
+            let message = format!("there is no volume {name}, and no job of that name has one");
+            Err(Failure::new(ErrorCode::NotFound, message, Some("`covey volume ls` lists the volumes")))
+        }
+        [first, ..] => {
+            Err(Failure::Arguments(format!("{name} matches several tasks; name one, such as {first}")))
+        }
+    }
+}
+
+/// `covey up`.
+pub(crate) async fn up(args: Up, session: &Session) -> Result<(), Failure> {
+    let step = args.only;
+    let run = into_run(args)?;
+    let Some(step) = step else { return super::run::run(run, session).await };
+    let owner = run.owner.clone().or_else(remembered_owner);
+    let request = Request {
+        files: &run.sources,
+        options: &run.compose,
+        owner: owner.as_ref(),
+        sets: &[],
+        on_changes: run.on_changes(),
+    };
+    run_step(step, &request, session).await
+}
+
+/// Tells the files of `covey up` from its services.
+pub(crate) fn into_run(mut args: Up) -> Result<Run, Failure> {
+    let is_yaml = |word: &String| word.ends_with(".yaml") || word.ends_with(".yml");
+    let has_project = args.file.iter().chain(&args.words).any(is_yaml) || files_if_any().is_some();
+    let is_file = |word: &String| {
+        // A program that was built in the folder often has the name of its service.
+        let job = JobName { owner: None, name: word.clone() };
+        !has_project
+            || matches!(word.parse::<Name>(), Ok(Name::File(_)))
+            || (Path::new(word).exists() && !Path::new(word).is_dir() && !is_service(&job))
+    };
+    let (mut files, services): (Vec<String>, Vec<String>) = args.words.iter().cloned().partition(is_file);
+    files.append(&mut args.file);
+    args.file = if files.is_empty() { default_files()? } else { files };
+    let mut jobs = Vec::new();
+    let mut counts = BTreeMap::new();
+    if !services.is_empty() || !args.scale.is_empty() {
+        if !compose_file::is_compose(&args.file)? {
+            return Err(Failure::Arguments("only Compose files have services".into()));
+        }
+        let project = outline(&args.file, &args.compose)?;
+        for name in &services {
+            let service = find(&project, name)?;
+            jobs.push(service.job.clone());
+            // As in Compose, naming a service selects its profiles.
+            args.compose.profile.extend(service.profiles.iter().cloned());
+        }
+        for scale in &args.scale {
+            counts.insert(find(&project, &scale.service)?.job.clone(), scale.count);
+        }
+    }
+    Ok(args.into_run(jobs, counts))
+}

@@ -1,0 +1,109 @@
+//! The services of a Compose project, and the part of a stack that `covey up SERVICE` deploys.
+
+use std::{collections::BTreeSet, path::PathBuf, sync::OnceLock};
+
+use compose::{Facts, Job, Outline, Stack};
+use serde_json::json;
+
+use super::{
+    Purpose, Request, build_images, disk::RealDisk, failure, image_names, input, note_outside_paths,
+    pull_images, stored::Converter,
+};
+use crate::{
+    args::jobs::{
+        run::OnChanges,
+        stack::ComposeOptions,
+        up::{Pull, Selection, Step},
+    },
+    failure::Failure,
+    jobfile::readable::Readable,
+    output::printable,
+    session::Session,
+};
+
+/// The project that the global options of `covey compose` describe.
+pub(crate) struct Chosen {
+    pub(crate) files: Vec<String>,
+    pub(crate) options: ComposeOptions,
+}
+
+/// Set only for `covey compose`, before the translated command runs.
+pub(crate) static CHOSEN: OnceLock<Chosen> = OnceLock::new();
+
+/// Returns the names of the stack and its services, without converting them.
+pub(crate) fn outline(files: &[String], options: &ComposeOptions) -> Result<Outline, Failure> {
+    let request = Request { files, options, owner: None, sets: &[], on_changes: OnChanges::Ask };
+    let (input, first) = input(&request, Purpose::Show)?;
+    let named: Vec<PathBuf> = input.files.iter().chain(&input.env_files).cloned().collect();
+    let disk = RealDisk::new(Readable::new(first.parent().unwrap_or(&first), &named));
+    compose::outline(&input, &disk).map_err(failure)
+}
+
+/// Reduces the stack to the selected jobs and their dependencies, and applies `--pull`. Returns the other jobs.
+pub(super) fn select(stack: &mut Stack, selection: &Selection) -> Vec<Job> {
+    let built = image_names(stack);
+    for job in &mut stack.jobs {
+        match selection.pull {
+            Some(Pull::Always) => {
+                job.pulls = !built.contains(&job.image) && !job.image.starts_with("file://")
+            }
+            Some(Pull::Missing) => job.pulls = false,
+            Some(Pull::Policy) | None => {}
+        }
+    }
+    if selection.jobs.is_empty() {
+        return Vec::new();
+    }
+    let mut wanted: BTreeSet<&str> = selection.jobs.iter().map(String::as_str).collect();
+    let all = std::mem::take(&mut stack.jobs);
+    // Each job is listed after its dependencies.
+    for job in all.iter().rev() {
+        if !selection.no_deps && wanted.contains(job.name.as_str()) {
+            let needed = job.document["depends_on"].as_object().into_iter().flat_map(|jobs| jobs.keys());
+            let steps = job.document["after"].as_array().into_iter().flatten();
+            wanted.extend(needed.map(String::as_str).chain(steps.filter_map(|step| step.as_str())));
+        }
+    }
+    let wanted: BTreeSet<String> = wanted.into_iter().map(String::from).collect();
+    let (selected, others): (Vec<Job>, Vec<Job>) =
+        all.into_iter().partition(|job| wanted.contains(&job.name));
+    // A new value of a secret would restart a service that must stay as it is.
+    let documents: String = selected.iter().map(|job| job.document.to_string()).collect();
+    stack.secrets.retain(|name, _| documents.contains(&json!(name).to_string()));
+    stack.predecessors.retain(|old| wanted.contains(&old.successor));
+    stack.jobs = selected;
+    others
+}
+
+/// Runs one step of a deployment, and submits no job.
+pub(crate) async fn run_step(step: Step, request: &Request<'_>, session: &Session) -> Result<(), Failure> {
+    let (input, first) = input(request, Purpose::Show)?;
+    let named: Vec<PathBuf> = input.files.iter().chain(&input.env_files).cloned().collect();
+    let disk = RealDisk::new(Readable::new(first.parent().unwrap_or(&first), &named));
+    let converter = Converter::new(input, &disk, request.owner, Purpose::Show, session).await?;
+    let mut stack = converter.convert(&Facts::default())?.stack;
+    let given = &request.options.selection;
+    select(
+        &mut stack,
+        &Selection { no_deps: true, pull: given.pull.or(Some(Pull::Always)), ..given.clone() },
+    );
+    let mut items: BTreeSet<String> = BTreeSet::new();
+    match step {
+        Step::Check => {}
+        Step::Pull => pull_images(&stack, Purpose::Run, session).await?,
+        Step::Build => {
+            note_outside_paths(&stack, &disk);
+            build_images(&stack, session).await?;
+        }
+        Step::Images => items.extend(stack.jobs.into_iter().map(|job| job.image)),
+        Step::Services => {
+            let services = outline(request.files, request.options)?.services.into_iter();
+            let active = services.filter(|service| stack.jobs.iter().any(|job| job.name == service.job));
+            items.extend(active.map(|service| service.name));
+        }
+    }
+    if session.out.is_json() {
+        return session.out.print_json(&json!({"items": items}));
+    }
+    items.iter().try_for_each(|item| session.out.print_text(&printable(item)))
+}
