@@ -183,6 +183,7 @@ impl ReadHandler for calls::Predict {
     ) -> Result<Encoded<Self::Response>, Refusal> {
         if let WhatIfCall::Run { documents, owner } = &mut self.change {
             let jobs = NewJobs {
+                left_out: &[],
                 documents: documents.iter_mut().collect(),
                 owner: owner.as_ref(),
                 keep_images: false,
@@ -209,7 +210,12 @@ impl ReadHandler for calls::PredictMore {
         images: &Images,
     ) -> Result<Encoded<Self::Response>, Refusal> {
         if let MoreOf::New { document, owner } = &mut self.of {
-            let jobs = NewJobs { documents: vec![document], owner: owner.as_ref(), keep_images: false };
+            let jobs = NewJobs {
+                left_out: &[],
+                documents: vec![document],
+                owner: owner.as_ref(),
+                keep_images: false,
+            };
             jobs.prepare(&mut cx, images).await?;
         }
         gather::read(&cx, self).await

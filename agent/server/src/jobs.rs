@@ -135,6 +135,7 @@ impl ReadHandler for calls::DiffJobs {
         images: &Images,
     ) -> Result<Encoded<Self::Response>, Refusal> {
         let jobs = NewJobs {
+            left_out: &[],
             documents: self.documents.iter_mut().collect(),
             owner: self.owner.as_ref(),
             keep_images: self.keep_images,
@@ -192,6 +193,7 @@ impl ChangeHandler for calls::RunAll {
         _: &mut Out,
     ) -> Result<Encoded<Self::Response>, Stopped> {
         let jobs = NewJobs {
+            left_out: &self.left_out,
             documents: self.jobs.iter_mut().map(|job| &mut job.document).collect(),
             owner: self.owner.as_ref(),
             keep_images: self.keep_images,

@@ -132,7 +132,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static d
                 && tolerates_no_jobs
                 && !out.is_json()
             {
-                say!("note: {}", output::printable(&why.message));
+                say!("note: {}", printable::printable(&why.message));
                 result = Ok(());
             }
             if runtime.is_none() {

@@ -63,6 +63,7 @@ fn about_jobs() -> Vec<Call> {
             again: true,
             force: false,
             rerun: false,
+            left_out: Vec::new(),
             release: None,
         }),
         Call::from(calls::ListVersions { job: name() }),

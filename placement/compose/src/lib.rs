@@ -13,7 +13,6 @@
 
 mod budget;
 mod load;
-mod lookup;
 mod merge;
 mod message;
 mod paths;
@@ -33,7 +32,6 @@ use std::{
 use serde_json::Value;
 
 pub use self::{
-    lookup::{DeclaredService, find_service},
     message::{Message, Place, Source, clean_path},
     stack::{Outline, ServiceName, convert, outline, stack_name},
     units::job_name,
@@ -226,8 +224,6 @@ impl Stack {
 #[derive(Debug, Default)]
 pub struct Job {
     pub name: String,
-    /// The name of the service, as the files have it.
-    pub service: String,
     pub image: String,
     pub document: Value,
     pub build: Option<Build>,

@@ -152,7 +152,6 @@ impl<'a> Service<'a> {
                 document: json!({"name": job, "stack": project.name, "task": task}),
                 image: format!("{job}:latest"),
                 name: job,
-                service: name.into(),
                 place: node.at.clone(),
                 service_name: name.to_owned(),
                 ..Job::default()

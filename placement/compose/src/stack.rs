@@ -134,7 +134,7 @@ pub fn outline(input: &Input, disk: &dyn Disk) -> Result<Outline, Vec<Message>> 
         let profiles = node.items_of("profiles").unwrap_or_default();
         services.push(ServiceName {
             name: name.to_owned(),
-            job: label(&format!("{stack}-{name}")),
+            job: job_name(&stack, name),
             profiles: profiles.iter().filter_map(|profile| profile.as_text()).map(String::from).collect(),
         });
     }

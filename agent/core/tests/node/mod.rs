@@ -3,8 +3,8 @@
 mod bounds;
 mod estimate;
 mod formats;
-pub(crate) mod kept_files;
-mod random;
+mod kept_files;
+pub(crate) mod random;
 mod script;
 mod show;
 mod sleep;

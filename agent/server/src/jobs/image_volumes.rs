@@ -25,11 +25,12 @@ pub(crate) async fn add_image_volumes(
     cx: &Context<'_>,
     images: &Images,
     documents: Vec<&mut JobDocument>,
+    left_out: &[String],
     owner: Option<&String>,
 ) -> Result<Vec<String>, Refusal> {
     let owner = owner_of(&cx.stamp, owner)?;
     let names = documents.iter().filter_map(|document| document.json()["name"].as_str());
-    let together = names.map(String::from).collect();
+    let together = names.map(String::from).chain(left_out.iter().cloned()).collect();
     let mut notes = Vec::new();
     for document in documents {
         let job = document.job()?;

@@ -45,6 +45,8 @@ pub(crate) fn check_count(count: u32) -> Result<(), Refusal> {
 /// The jobs that a call submits, or asks about.
 pub(crate) struct NewJobs<'a> {
     pub(crate) documents: Vec<&'a mut JobDocument>,
+    /// The other jobs of the same files.
+    pub(crate) left_out: &'a [String],
     pub(crate) owner: Option<&'a String>,
     /// The jobs keep the digests of their current versions, so no name is resolved.
     pub(crate) keep_images: bool,
@@ -73,7 +75,9 @@ impl NewJobs<'_> {
             let note = image_checks::add_image_check(cx, images, document, self.owner).await?;
             notes.extend(note);
         }
-        notes.extend(image_volumes::add_image_volumes(cx, images, self.documents, self.owner).await?);
+        notes.extend(
+            image_volumes::add_image_volumes(cx, images, self.documents, self.left_out, self.owner).await?,
+        );
         Ok(notes)
     }
 }
@@ -158,7 +162,8 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
     let before = cx.ledger();
     notes.extend(jobs.iter().find_map(|new| defaults::namesake_note(&before, &new.job)));
     let alone = rerun && jobs.iter().all(|job| job.origin.is_none());
-    let dropped = dropped(&before, &jobs, call.release.as_ref().map(|inputs| inputs.stack.as_str()));
+    let mut dropped = dropped(&before, &jobs, call.release.as_ref().map(|inputs| inputs.stack.as_str()));
+    dropped.retain(|name| !call.left_out.contains(name));
     let release = match &call.release {
         Some(inputs) => Some(Box::new(seal::new_release(cx, &owner, inputs, &dropped)?)),
         None => None,

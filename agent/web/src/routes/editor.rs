@@ -181,6 +181,7 @@ async fn submission(context: &Context, edit: Edit) -> Result<calls::RunAll, Refu
         again: false,
         force: false,
         rerun: false,
+        left_out: Vec::new(),
         release: None,
     })
 }

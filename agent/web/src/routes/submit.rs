@@ -70,7 +70,8 @@ pub(super) fn routes() -> Vec<Route> {
                 jobs.push(RunJob { read: version(c, &owner, &document).await?, document, origin: None });
             }
             calls::RunAll {
-                jobs, owner, keep_images: false, keep_origin: false, again, force, rerun: false, release: None,
+                jobs, owner, keep_images: false, keep_origin: false, again, force, rerun: false,
+                left_out: Vec::new(), release: None,
             }
         })
         .dry_run::<Diff>(),

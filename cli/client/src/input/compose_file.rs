@@ -4,7 +4,6 @@
 mod architecture;
 mod disk;
 mod in_place;
-pub(crate) mod lookup;
 mod record;
 pub(crate) mod services;
 pub(crate) mod stored;

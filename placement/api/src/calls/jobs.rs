@@ -140,7 +140,10 @@ calls! {
         /// with an origin.
         #[serde(default, skip_serializing_if = "model::is_default")]
         rerun: bool,
-        /// Set if the jobs are a whole stack that was converted from Compose files.
+        /// Other jobs of the same files. They stay as they are, and do not count as dropped or renamed.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        left_out: Vec<String> [JOB_NAMES],
+        /// Set if the jobs are a stack that was converted from Compose files.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         release: Option<Box<ReleaseInputs>>,
     } -> SubmittedAll {
@@ -290,6 +293,7 @@ impl RunAll {
             again: false,
             force: false,
             rerun: true,
+            left_out: Vec::new(),
             release: None,
         }
     }

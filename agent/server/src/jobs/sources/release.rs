@@ -281,7 +281,8 @@ impl<'a> Draft<'a> {
     fn recorded(&self) -> Result<Recorded, Refusal> {
         let recorded = self.inputs.source.as_ref().map(decode).transpose()?;
         recorded.filter(|recorded| !recorded.needs_client).ok_or_else(|| {
-            let why = "they depend on the folder in which `covey up` ran, or are too large with their mounts";
+            let why =
+                "the last `covey up` named single services, or they depend on its folder or on large mounts";
             needs_client(format!("the cell cannot convert the Compose files of {}: {why}", self.key))
         })
     }
@@ -380,6 +381,7 @@ impl<'a> Draft<'a> {
         }
         self.cx.forwarded.images = Some(self.digests.clone());
         let jobs = NewJobs {
+            left_out: &[],
             documents: documents.iter_mut().collect(),
             owner: Some(&self.key.owner),
             keep_images: true,
@@ -418,15 +420,15 @@ impl<'a> Draft<'a> {
             jobs,
             keep_images: false,
             keep_origin: false,
-            owner: Some(key.owner),
+            owner: Some(key.owner.clone()),
             again: true,
             force: false,
             rerun: false,
+            left_out: ledger.members(&key).map(|(job, _)| job.name.clone()).collect(),
             release: Some(Box::new(inputs)),
         };
         let response = change::submit(cx, call).await?;
-        // The jobs that were left out are not dropped from the files.
-        response.map(|done| SubmittedAll { notes: [notes, done.notes].concat(), dropped: Vec::new(), ..done })
+        response.map(|done| SubmittedAll { notes: [notes, done.notes].concat(), ..done })
     }
 }
 

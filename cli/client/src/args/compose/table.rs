@@ -87,10 +87,13 @@ pub(super) const VERBS: &[Verb] = &[
         operands: Services,
         options: &[
             ("--no-deps --remove-orphans --scale= --pull= --no-build --force-recreate", Keep),
-            ("--in-place --ignore= --overwrite --keep-changes --again --owner= --message=", Keep),
+            (
+                "--in-place --no-in-place -y|--yes --ignore= --overwrite --keep-changes --again --owner= --message=",
+                Keep,
+            ),
             ("--wait-timeout=", Seconds("--timeout")),
             ("--dry-run", Instead("up --dry-run")),
-            ("-d|--detach --wait --build --quiet-pull --quiet-build -y|--yes --menu", Ignore),
+            ("-d|--detach --wait --build --quiet-pull --quiet-build --menu", Ignore),
             ("--no-color --no-log-prefix --timestamps --no-attach=", Ignore),
             ("-t|--timeout=", GRACE),
             ("--abort-on-container-exit --abort-on-container-failure --exit-code-from=", ATTACHED),

@@ -223,6 +223,7 @@ pub(crate) fn into_run(mut args: Up) -> Result<Run, Failure> {
         for name in &services {
             let service = find(&project, name)?;
             jobs.push(service.job.clone());
+            args.compose.recreate_only.push(service.name.clone());
             // As in Compose, naming a service selects its profiles.
             args.compose.profile.extend(service.profiles.iter().cloned());
         }

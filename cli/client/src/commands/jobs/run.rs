@@ -98,7 +98,7 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
         targets.push((file.job, name));
     }
     let is_one = jobs.len() == 1 && jobs.iter().all(|job| job.origin.is_none());
-    let is_pruned_by_release = release.as_ref().is_some_and(|release| release.prune);
+    let is_release = release.is_some();
     let call = calls::RunAll {
         jobs,
         owner: args.owner.clone(),
@@ -107,6 +107,7 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
         again: args.again,
         force: args.force,
         rerun: is_one,
+        left_out,
         release,
     };
     let mut done = session.ask(call).await.map_err(|why| with_line(why, &args.sources, &places))?;
@@ -114,18 +115,16 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
     if is_one {
         done = json!(all.clone().into_only_job());
     }
-    let SubmittedAll { jobs: submitted, mut dropped, notes, release } = all;
-    dropped.retain(|name| !left_out.contains(name));
+    let SubmittedAll { jobs: submitted, dropped, notes, release } = all;
     print_notes(&notes);
-    if args.prune && !is_pruned_by_release {
+    if args.prune && !is_release {
         for name in &dropped {
             let job = JobName { owner: args.owner.clone(), name: name.clone() };
             session.ask(calls::Stop { job, index: None, prune: true }).await?;
         }
     }
     let lines = targets.iter().zip(&submitted).map(|((_, job), done)| report(&job.name, done));
-    let text =
-        lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune, is_pruned_by_release);
+    let text = lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune, is_release);
     session.out.print_unless_json(&text)?;
     let waiting = follow_release(release, args.owner.clone(), args.waiting, session).await;
     let waiting = waiting.map_err(|why| with_line(why, &args.sources, &places))?;

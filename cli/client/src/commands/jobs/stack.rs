@@ -71,8 +71,7 @@ pub(crate) async fn prepare(
             release.secrets =
                 secrets.into_iter().map(|(name, value)| (name, Secret::encode(&value))).collect();
             release.message.clone_from(&args.message);
-            // The cell would take the jobs that are left out for dropped ones.
-            release.prune = args.prune && left_out.is_empty();
+            release.prune = args.prune;
         }
         None => {
             say!("note: the cell stores no release, source or variables until `covey cell upgrade --finish`");

@@ -80,7 +80,7 @@ pub(crate) async fn run_step(step: Step, request: &Request<'_>, session: &Sessio
     let (input, first) = input(request, Purpose::Show)?;
     let named: Vec<PathBuf> = input.files.iter().chain(&input.env_files).cloned().collect();
     let disk = RealDisk::new(Readable::new(first.parent().unwrap_or(&first), &named));
-    let converter = Converter::new(input, &disk, request.owner, Purpose::Show, session).await?;
+    let converter = Converter::new(input, &disk, request, Purpose::Show, session).await?;
     let mut stack = converter.convert(&Facts::default())?.stack;
     let given = &request.options.selection;
     select(
@@ -93,7 +93,7 @@ pub(crate) async fn run_step(step: Step, request: &Request<'_>, session: &Sessio
         Step::Pull => pull_images(&stack, Purpose::Run, session).await?,
         Step::Build => {
             note_outside_paths(&stack, &disk);
-            build_images(&stack, session).await?;
+            build_images(&stack, request.options, session).await?;
         }
         Step::Images => items.extend(stack.jobs.into_iter().map(|job| job.image)),
         Step::Services => {

@@ -9,7 +9,7 @@ use api::{
     calls::{self, RunJob},
     documents::job::{JobDetails, JobState},
 };
-use compose::DeclaredService;
+use compose::ServiceName;
 use model::{error::ErrorCode, job::Job};
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ use crate::{
     },
     context::remembered_owner,
     failure::Failure,
-    input::compose_file::{self, Converted, Purpose, Request, lookup::find_service},
+    input::compose_file::{self, Converted, Purpose, Request, services::outline},
     jobfile::{self, JobFile},
     output::{self, current_user, printable},
     session::Session,
@@ -34,7 +34,7 @@ use crate::{
 /// A service, and the Compose files that declare it.
 pub(super) struct Found {
     files: Vec<String>,
-    service: DeclaredService,
+    service: ServiceName,
 }
 
 /// Returns the service that the arguments name, or `None` if they name an image.
@@ -48,7 +48,7 @@ pub(super) fn find(args: &Run) -> Result<Option<Found>, Failure> {
     if !compose_file::is_compose(&files)? {
         return Ok(None);
     }
-    match find_service(&request(args, &files), name)? {
+    match outline(&files, &args.compose)?.service(name).cloned() {
         Some(service) => Ok(Some(Found { files, service })),
         None if is_file_named => Err(no_service(name)),
         None => Ok(None),
@@ -76,7 +76,8 @@ pub(super) async fn run(mut args: Run, found: Found, session: &Session) -> Resul
 
     let purpose = if args.dry_run { Purpose::Show } else { Purpose::Run };
     let converted = compose_file::read(&request(&args, &files), purpose, session).await?;
-    let original = converted.file_of_service(&service.name).ok_or_else(|| no_service(&service.name))?;
+    let original = converted.files.iter().find(|file| file.job.name == service.job);
+    let original = original.ok_or_else(|| no_service(&service.name))?;
     let document = plan::document(original, &args, &surroundings(&args, session)?)?;
     let file = jobfile::from_document(document, &service.name, &args.set)?;
     if args.dry_run {
@@ -201,6 +202,7 @@ async fn start(
         again: args.again,
         force: args.force,
         rerun: false,
+        left_out: converted.files.iter().map(|file| file.job.name.clone()).collect(),
         release: None,
     };
     print_notes(&session.read(call).await.map_err(|why| converted.places.add_to(why))?.notes);
