@@ -120,6 +120,15 @@ impl Failure {
         Failure::Other { code, message: message.into(), hint: hint.map(String::from) }
     }
 
+    /// Whether something that the command names does not exist.
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(
+            self,
+            Failure::Refused(Refusal { code: ErrorCode::NotFound, .. })
+                | Failure::Other { code: ErrorCode::NotFound, .. }
+        )
+    }
+
     /// Returns a `map_err` adapter for system errors. `what` completes "cannot …".
     pub fn system(what: &'static str) -> impl Fn(io::Error) -> Failure + Copy {
         move |source| Failure::new(ErrorCode::Io, format!("cannot {what}: {source}"), None)

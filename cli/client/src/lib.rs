@@ -36,7 +36,6 @@ use std::{ffi::OsString, io::Write as _, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _};
 use jobtext::printable;
-use model::error::ErrorCode;
 
 use crate::{
     args::{Cli, compose::Translation},
@@ -127,12 +126,12 @@ pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static d
                 _ => 1,
             };
             let mut result = commands::run(cli, &out);
-            if let Err(Failure::Refused(why)) = &result
-                && why.code == ErrorCode::NotFound
+            if let Err(why) = &result
+                && why.is_not_found()
                 && tolerates_no_jobs
                 && !out.is_json()
             {
-                say!("note: {}", printable::printable(&why.message));
+                say!("note: {}", printable::printable(&why.to_string()));
                 result = Ok(());
             }
             if runtime.is_none() {

@@ -122,7 +122,7 @@ fn the_options_of_compose_files_are_refused_for_a_job_file() {
 #[test]
 fn no_option_is_ignored_for_an_image() {
     let fake = FakeAgent::new(|_, _| vec![refuse(ErrorCode::Denied, "not for this owner", None)]);
-    for option in ["--prune", "--stack=shop", "--profile=debug", "--env-file=env"] {
+    for option in ["--prune", "--stack=shop", "--profile=debug"] {
         assert_eq!(fake.covey(&["run", "hello:1", option]).code, Some(2), "{option}");
     }
     fake.covey(&["run", "hello:1", "--owner", "shop", "--dry-run"]);

@@ -38,6 +38,8 @@ pub use self::{
     words::Advice,
 };
 
+/// A new volume is seeded from the subdirectory of this directory that has the volume's name.
+pub const FILL: &str = "/.covey/fill";
 /// The key in [`Input::recreated`] that stands for all services.
 pub const ALL_SERVICES: &str = "*";
 

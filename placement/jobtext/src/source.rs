@@ -99,6 +99,11 @@ impl Recorded {
         self.named.iter().chain(others).filter_map(file).collect()
     }
 
+    /// Forgets the folders that only fill new volumes. Later conversions do not read them, and must give the same record.
+    pub fn forget_seeds(&mut self) {
+        self.mounts.retain(|key, _| !key.contains(&mount_key("", compose::FILL)));
+    }
+
     /// Checks the size of the Compose files.
     ///
     /// # Errors

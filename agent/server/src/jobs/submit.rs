@@ -183,7 +183,7 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
         let earlier = before.jobs.get(job).filter(|earlier| Some(earlier.uid) == uid);
         let was = earlier.map(|earlier| earlier.version.number);
         let changed = match jobs.len() {
-            1 => any_changed,
+            1 if call.release.is_none() => any_changed,
             _ => earlier.map(|earlier| earlier.revision) != record.map(|now| now.revision),
         };
         if changed {

@@ -21,6 +21,11 @@ pub(crate) fn expand(line: impl IntoIterator<Item = impl Into<OsString>>) -> Vec
     if let Some(at) = verb_position(&line, "config") {
         line.insert(at, "compose".into());
     }
+    if let Some(at) =
+        verb_position(&line, "history").filter(|_| word_positions(&line).len() == 1 && !asks_for_help(&line))
+    {
+        line.insert(at, "stack".into());
+    }
     mark_shown_job(&mut line);
     expand_verb(&mut line);
     replace_stack_verb(&mut line);

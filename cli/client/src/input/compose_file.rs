@@ -359,7 +359,7 @@ async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Resu
         say!("pulling {}", printable(image));
         let pulled = session.ask_with_bar(calls::PullImage { reference: image.clone() }).await;
         if let Err(Failure::Refused(why)) = pulled {
-            let message = format!("`pull_policy` is `always`: {}", why.message);
+            let message = format!("cannot pull the image: {}", why.message);
             return Err(error_at(job.place_of_image(), message, why.hint).into());
         }
         pulled?;

@@ -47,7 +47,11 @@ fn the_reference_is_up_to_date() {
 /// placeholders are allowed.
 fn unknown_part(command: &str) -> Option<String> {
     let is_plain = |word: &&str| !word.contains(['|', '…', '[', '<', '>']) && *word != "VERB";
-    let error = Cli::try_parse_from(expand(command.split_whitespace().take_while(is_plain))).err()?;
+    let line = expand(command.split_whitespace().take_while(is_plain));
+    if line.get(1).is_some_and(|verb| verb == "compose") {
+        return crate::args::compose::translate(&line[2..]).err().map(|why| why.to_string());
+    }
+    let error = Cli::try_parse_from(line).err()?;
     let is_unknown = matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand);
     is_unknown.then(|| error.to_string().lines().next().unwrap_or_default().to_owned())
 }
@@ -96,6 +100,10 @@ fn fault(covey: &Command, before: &str, line: &str) -> Option<String> {
     let verb = words.next()?;
     if full_command(verb) != verb {
         return Some(format!("write `covey {}`", full_command(verb)));
+    }
+    if verb == "compose" {
+        let word = words.next().filter(|word| is_literal(word))?;
+        return crate::args::compose::translate(&[word.into()]).err().map(|why| why.to_string());
     }
     let Some(mut command) = covey.find_subcommand(verb) else {
         return (before.ends_with('`') && is_literal(verb)).then(|| format!("unknown command {verb}"));

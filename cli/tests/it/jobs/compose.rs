@@ -289,6 +289,31 @@ services:
 
 #[testing::needs(root, tools)]
 #[test]
+fn an_install_script_names_services_and_deploys_only_those() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let file_with = |value: u32| {
+        let service = format!("{{ image: 'hello:1', scale: 0, environment: {{ V: '{value}' }} }}");
+        let text = format!("name: shop\nservices:\n  web: {service}\n  my_db: {service}\n");
+        write(node.dir.path(), "shop/compose.yaml", &text)
+    };
+    let file = file_with(1);
+    let compose = |words: &[&str]| {
+        let output = node.covey(&[&["compose", "-f", file.as_str()][..], words].concat());
+        assert!(output.status.success(), "{words:?}: {}", text(&output));
+        text(&output)
+    };
+    compose(&["down", "--remove-orphans"]);
+    compose(&["up", "-d"]);
+    file_with(2);
+    let said = compose(&["up", "-d", "--remove-orphans", "web"]);
+    assert!(said.contains("changed shop-web") && !said.contains("shop-my-db"), "{said}");
+    assert!(compose(&["ps", "-q", "my_db"]).contains("shop-my-db"));
+    let said = compose(&["up", "-d"]);
+    assert!(said.contains("shop-web v2 is unchanged") && said.contains("changed shop-my-db"), "{said}");
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn a_version_that_publishes_a_closed_port_is_rolled_back() {
     let node = Node::start("cpu=2,memory=2GiB");
     let run = |ports: &str, deadline: &str| {
@@ -341,5 +366,5 @@ fn a_tag_that_has_moved_is_followed_if_the_policy_is_always() {
     assert_eq!(["missing", "always"].map(version_after), [1, 2]);
     done(node.command(&["image", "logout", registry.image.split('/').next().unwrap()]));
     let said = covey("run", "always");
-    assert!(!said.starts_with("Some(0)") && said.contains("`pull_policy` is `always`"), "{said}");
+    assert!(!said.starts_with("Some(0)") && said.contains("cannot pull the image"), "{said}");
 }

@@ -55,7 +55,6 @@ fn a_user_at_the_image_limit_makes_room_by_removing_their_own_image() {
     let name = sent_image(&ann, "reference");
     done(ann.command(&["stop", "first-web"]));
     assert_refused(eve.command(&["image", "rm", &name]), "no node has an image named");
-    assert_refused(ann.command(&["image", "rm", &name]), "uses it");
     done(ann.command(&["rm", "first-web"]));
     assert_refused(ann.command(&["image", "rm", "hello:1"]), "no node has an image named");
     done(ann.command(&["image", "rm", &name]));

@@ -21,7 +21,18 @@ impl Project<'_> {
             self.note(&refusal.place, format!("`{key}` is left out because of --ignore, so {risk}"));
             return Ok(());
         }
-        let advice = refusal.hint.as_ref().map(|advice| format!("{advice}; or ")).unwrap_or_default();
+        let advice =
+            refusal
+                .hint
+                .as_ref()
+                .map(|advice| {
+                    if advice.ends_with('?') {
+                        format!("{advice} If not, ")
+                    } else {
+                        format!("{advice}; or ")
+                    }
+                })
+                .unwrap_or_default();
         Err(refusal.hint(format!("{advice}leave it out with `covey up --ignore {key}`, but then {risk}")))
     }
 }

@@ -10,15 +10,13 @@ use sha2::{Digest, Sha256};
 
 use super::{Project, Service, devices, docker_socket, dot_dots, ignore::Ignorable, nfs};
 use crate::{
-    InPlace,
+    FILL, InPlace,
     message::{Place, Result, clean_path},
     units::{self, label, show_size},
     variables::PROJECT_NAME,
     yaml::Node,
 };
 
-/// A new volume is seeded from the subdirectory of this directory that has the volume's name.
-const FILL: &str = "/.covey/fill";
 const DEFAULT_TMPFS_BYTES: u64 = 256 << 20;
 /// Paths that exist on every node and that no task should modify.
 const ON_EVERY_NODE: [&str; 5] = ["/etc/localtime", "/etc/timezone", "/etc/machine-id", "/proc", "/sys"];

@@ -282,7 +282,7 @@ impl<'a> Draft<'a> {
         let recorded = self.inputs.source.as_ref().map(decode).transpose()?;
         recorded.filter(|recorded| !recorded.needs_client).ok_or_else(|| {
             let why =
-                "the last `covey up` named single services, or they depend on its folder or on large mounts";
+                "its copy does not give the deployed jobs, as after `covey up SERVICE`, or with $PWD or large mounts";
             needs_client(format!("the cell cannot convert the Compose files of {}: {why}", self.key))
         })
     }

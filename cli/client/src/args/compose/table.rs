@@ -129,13 +129,13 @@ pub(super) const VERBS: &[Verb] = &[
         command: "run",
         operands: Command,
         options: &[
-            ("--rm --no-deps -e|--env= -u|--user= -w|--workdir= --entrypoint=", Keep),
+            ("--rm --no-deps -e|--env= -u|--user= -w|--workdir= --entrypoint= -v|--volume=", Keep),
             ("-T|--no-TTY|--no-tty", Rename("-T")),
             (
                 "-i|--interactive -t|--tty --build -q|--quiet --quiet-pull --quiet-build --remove-orphans",
                 Ignore,
             ),
-            ("-d|--detach --name= -l|--label= -v|--volume= --cap-add= --cap-drop= --env-from-file=", ONE_OFF),
+            ("-d|--detach --name= -l|--label= --cap-add= --cap-drop= --env-from-file=", ONE_OFF),
             ("-p|--publish= -P|--service-ports --use-aliases", Refuse("a one-off task gets no traffic")),
             ("--pull=", Refuse("run `covey compose pull SERVICE` first")),
         ],
@@ -320,6 +320,7 @@ pub(super) const DOCKER: &[(&str, &[Options])] = &[
     ("image prune", &[("-f|--force -a|--all", Ignore)]),
     ("image login", &[("-u|--username=", Rename("--user"))]),
     ("secret set", &[("-", Ignore)]),
+    ("secret create", &[("-", Ignore)]),
     ("show", &[("-f|--format=", FORMAT)]),
     (
         "run",

@@ -118,7 +118,10 @@ pub(crate) struct Scale {
 impl Scale {
     /// Returns the targets and the count, which is `None` for `auto`.
     pub(crate) fn split(&self) -> Result<(Targets, Option<u32>), String> {
-        let (count, names) = self.words.split_last().ok_or("the number of tasks is missing")?;
+        // Compose writes `web=3`.
+        let words: Vec<String> =
+            self.words.iter().flat_map(|word| word.split('=')).map(String::from).collect();
+        let (count, names) = words.split_last().ok_or("the number of tasks is missing")?;
         if count == "auto" {
             return Ok((Targets::of_jobs(names, self.selector.as_ref())?, None));
         }

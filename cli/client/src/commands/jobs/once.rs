@@ -2,7 +2,7 @@
 //! With `-d`, the job is a service that stays.
 
 mod definition;
-mod service;
+pub(super) mod service;
 
 use std::{collections::BTreeSet, env, future::pending, pin::pin, time::Duration};
 

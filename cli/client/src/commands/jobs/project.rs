@@ -75,6 +75,15 @@ pub(super) fn is_service(job: &JobName) -> bool {
     job.owner.is_none() && (CHOSEN.get().is_some() || current().ok().flatten().is_some_and(has_service))
 }
 
+/// Whether the targets are services of this folder's project, and nothing else.
+pub(super) fn names_only_services(targets: &Targets) -> bool {
+    let is_one = |name: &Name| match name {
+        Name::JobOrStack(job) => is_service(job),
+        other => matches!(other, Name::Service(_)),
+    };
+    targets.selector.is_none() && !targets.names.is_empty() && targets.names.iter().all(is_one)
+}
+
 /// Returns the job of the service `name`, if that is what the name means. Outside of `covey compose`, a job or a stack
 /// with this very name takes precedence, as it does in any other folder.
 fn job_of(name: &JobName, jobs: &[JobSummary]) -> Result<Option<JobName>, Failure> {

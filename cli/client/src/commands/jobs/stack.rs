@@ -10,6 +10,7 @@ use compose::Predecessor;
 use model::error::ErrorCode;
 use serde_json::{Value, json};
 
+use super::once::service::check_no_one_off_copy;
 use super::update;
 use crate::{
     args::{Run, jobs::select::WithVolumes},
@@ -60,6 +61,9 @@ pub(crate) async fn prepare(
     let mut converted = compose_file::read(request, Purpose::Run, session).await?;
     let documents: Vec<Value> = converted.files.iter().map(|file| file.document.clone()).collect();
     check_cell(&documents, session).await?;
+    for file in &converted.files {
+        check_no_one_off_copy(&file.job, &converted.running, args, session).await?;
+    }
     let mut release = converted.release.take().map(Box::new);
     replace_predecessors(&converted, release.as_deref_mut(), args, session).await?;
     let secrets = take(&mut converted.secrets);

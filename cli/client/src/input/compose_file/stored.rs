@@ -234,8 +234,8 @@ impl<'a> Converter<'a> {
 
         self.keeps_edits = request.on_changes == OnChanges::Keep;
         if !changes.is_empty() {
-            let effect = if self.keeps_edits { "keeps" } else { "would overwrite" };
-            say!("this deployment {effect} the following, which your files and environment do not have:");
+            let effect = if self.keeps_edits { "stay as they are" } else { "would be overwritten" };
+            say!("these changes are not in your files or your environment, and {effect}:");
             changes.iter().for_each(|change| say!("  {}", printable(change)));
             if request.on_changes == OnChanges::Ask && purpose == Purpose::Run {
                 self.keeps_edits = ask_to_keep()?;
@@ -282,6 +282,7 @@ impl<'a> Converter<'a> {
             |stack: &Stack| stack.jobs.iter().map(|job| job.document.clone()).collect::<Vec<_>>();
         let repeated = source.convert(&variables, facts);
         source.needs_client = !repeated.is_ok_and(|repeated| documents_of(&repeated) == documents_of(stack));
+        source.forget_seeds();
 
         let mut documents = Vec::new();
         for job in &stack.jobs {

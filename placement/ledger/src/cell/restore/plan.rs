@@ -52,8 +52,10 @@ impl RestorePlan {
         let mut plan = RestorePlan::default();
         let mut changed = Vec::new();
         let mut started = Vec::new();
-        // Scheduled runs are not restored, because their schedules create them.
-        let is_intent = |key: &JobKey, record: &JobRecord| record.run.is_none() && key != own;
+        // Scheduled runs are not restored, because their schedules create them. A one-off task ends with its client.
+        let is_intent = |key: &JobKey, record: &JobRecord| {
+            record.run.is_none() && !record.stored().is_one_off() && key != own
+        };
         for (key, record) in saved.jobs.iter().filter(|(key, record)| is_intent(key, record)) {
             if record.is_ended() {
                 plan.ended += 1;

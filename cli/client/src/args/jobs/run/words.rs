@@ -39,12 +39,19 @@ fn command_start(words: &[OsString], verb: usize) -> Option<usize> {
         if word == "--" {
             return None;
         }
-        if word.starts_with('-') {
+        let is_option = word.starts_with('-');
+        if is_option
+            && !words[..position].iter().any(|word| word.as_encoded_bytes().starts_with(b"--entrypoint"))
+        {
             continue;
         }
         // If the word is an option's value, the words before it are incomplete.
         let Ok(before) = Cli::try_parse_from(&words[..position]) else { continue };
         let Verb::Run(run) = before.verb else { return None };
+        // In `covey run --entrypoint sh web -c CMD`, the option that follows the image belongs to the entry point.
+        if is_option && run.sources.last().is_none_or(|image| words[position - 1] != **image) {
+            continue;
+        }
         if !run.sources.is_empty() {
             // In `covey run web db.toml`, the first word is probably a misspelled file.
             let is_ambiguous = has_file_extension(&word) && !run.image.is_set();
@@ -65,6 +72,10 @@ mod tests {
     #[test]
     fn the_first_plain_word_after_an_image_starts_the_command() {
         assert_eq!(rewritten("covey run -it box sh"), "covey run -it box --arg=sh");
+        assert_eq!(
+            rewritten("covey run --entrypoint sh box -c id"),
+            "covey run --entrypoint sh box --arg=-c --arg=id"
+        );
         assert_eq!(
             rewritten("covey run -e A box --name b ls -d --json"),
             "covey run -e A box --name b --arg=ls --arg=-d --arg=--json"

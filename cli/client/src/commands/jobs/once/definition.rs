@@ -33,9 +33,14 @@ pub(super) fn fixed_name(args: &Run) -> Option<String> {
 
 /// The name of a job for an image: `run-alpine-0a1b2c3d`.
 pub(super) fn random_name(image: &str, number: u32) -> String {
+    format!("{}{number:08x}", name_prefix(image))
+}
+
+/// How the names of [`random_name`] begin.
+pub(super) fn name_prefix(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
     let name = last.split([':', '@']).next().unwrap_or(last);
-    format!("run-{}-{number:08x}", name_part(name))
+    format!("run-{}-", name_part(name))
 }
 
 fn name_part(text: &str) -> String {

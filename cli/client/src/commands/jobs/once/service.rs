@@ -10,12 +10,15 @@ use api::{
     documents::job::{JobDetails, JobState},
 };
 use compose::ServiceName;
-use model::{error::ErrorCode, job::Job};
+use model::{error::ErrorCode, job::Job, util::text::nearest};
 use serde_json::Value;
 
-use super::{check_name_is_free, run_and_remove, surroundings};
+use super::{check_name_is_free, definition::name_prefix, run_and_remove, surroundings};
 use crate::{
-    args::{Run, jobs::run::OnChanges},
+    args::{
+        Run,
+        jobs::run::{OnChanges, image::ImageOptions},
+    },
     commands::{
         access::secrets,
         jobs::{
@@ -48,10 +51,21 @@ pub(super) fn find(args: &Run) -> Result<Option<Found>, Failure> {
     if !compose_file::is_compose(&files)? {
         return Ok(None);
     }
-    match outline(&files, &args.compose)?.service(name).cloned() {
+    let project = outline(&files, &args.compose)?;
+    let names: Vec<&str> = project.services.iter().map(|service| service.name.as_str()).collect();
+    match project.service(name).cloned() {
         Some(service) => Ok(Some(Found { files, service })),
         None if is_file_named => Err(no_service(name)),
-        None => Ok(None),
+        None => {
+            if let Some(similar) = nearest(name, &names) {
+                say!(
+                    "note: {} is taken for an image; did you mean the service {}?",
+                    printable(name),
+                    printable(similar)
+                );
+            }
+            Ok(None)
+        }
     }
 }
 
@@ -71,6 +85,7 @@ pub(super) async fn run(mut args: Run, found: Found, session: &Session) -> Resul
     let Found { files, service } = found;
     args.owner = args.owner.take().or_else(remembered_owner);
     args.compose.profile.extend(service.profiles);
+    split_entry_point(&mut args.image);
     let has_terminal = stdin().is_terminal() && stdout().is_terminal() && !session.out.is_json();
     args.image.tty = (args.image.tty || has_terminal) && !args.image.no_tty;
 
@@ -93,6 +108,7 @@ pub(super) async fn run(mut args: Run, found: Found, session: &Session) -> Resul
     }
     if args.command.is_empty() && args.image.arguments.is_empty() && args.image.entrypoint.is_none() {
         check_no_second_writer(&original.job, &service.name, &args, session).await?;
+        check_no_one_off_copy(&original.job, &converted.running, &args, session).await?;
     }
     set_missing_secrets(&converted, &args, session).await?;
     start(plan::dependencies(&file.job, &original.job, &converted.files), &converted, &args, session).await?;
@@ -103,7 +119,7 @@ fn check_options(args: &Run, session: &Session) -> Result<(), Failure> {
     let message = if args.detach || args.prune || args.create || args.waiting.wait || args.count.is_some() {
         "-d, --prune, --create, --wait and --count do not apply to a one-off task; `covey up` deploys services"
     } else if !args.image.publish.is_empty() {
-        "a one-off task gets no traffic, so -p does not apply; use `covey port-forward` while it runs"
+        "a one-off task gets no traffic, so -p does not apply; use `covey task port-forward` while it runs"
     } else if args.image.volume.iter().any(|mount| mount.is_named()) {
         "a one-off task has the volumes of its service, and -v can only add a path of the node"
     } else if session.out.is_json() && (args.image.interactive || args.image.tty) {
@@ -153,6 +169,41 @@ async fn check_no_second_writer(
     let hint =
         format!("name a command, as in `covey run {service} sh`, or first run `covey stop {}`", job.name);
     Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)))
+}
+
+/// Fails if a one-off task runs the job's own program on its data. `running` names the owner's active jobs.
+pub(crate) async fn check_no_one_off_copy(
+    job: &Job,
+    running: &[String],
+    args: &Run,
+    session: &Session,
+) -> Result<(), Failure> {
+    let Some(path) = plan::written_path(job) else { return Ok(()) };
+    let prefix = name_prefix(&job.name);
+    for name in running.iter().filter(|name| name.starts_with(&prefix)) {
+        let details = read_job(job_name(args, name), session).await?;
+        let Some(other) = details.and_then(|it| Job::from_document(&it.document).ok()) else { continue };
+        let has_same_data = plan::written_path(&other) == Some(path);
+        if has_same_data
+            && other.task.command == job.task.command
+            && other.task.container.args == job.task.container.args
+        {
+            let message = format!("the one-off task {name} runs the program of {} on {path}", job.name);
+            let hint =
+                format!("a second copy could destroy that data; wait for it, or run `covey stop {name}`");
+            return Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)));
+        }
+    }
+    Ok(())
+}
+
+/// Splits `--entrypoint` into words, as Compose does.
+fn split_entry_point(options: &mut ImageOptions) {
+    let mut words = options.entrypoint.as_deref().and_then(shlex::split).unwrap_or_default().into_iter();
+    if let Some(program) = words.next() {
+        options.entrypoint = Some(program);
+        options.arguments.splice(..0, words);
+    }
 }
 
 /// A secret that exists keeps its value, because a new one would restart the services that use it.

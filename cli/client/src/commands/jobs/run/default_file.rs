@@ -8,6 +8,7 @@ use std::{
 
 use crate::{
     args::{Verb, jobs::targets::Name, short_forms::has_verb},
+    commands::jobs::project,
     failure::Failure,
     os,
     output::printable,
@@ -29,7 +30,10 @@ pub(crate) fn add_default_target(verb: &mut Verb, line: &[OsString]) -> Result<(
             args.add_files(find_files(advice)?);
             return Ok(());
         }
-        Verb::Rm(args) if has_verb(line, "down") => &mut args.targets,
+        Verb::Rm(args) if has_verb(line, "down") => {
+            args.force |= project::names_only_services(&args.targets);
+            &mut args.targets
+        }
         _ => return Ok(()),
     };
     if targets.is_empty() {
