@@ -30,6 +30,6 @@ inside app 'touch /legacy/file'
 BRANCH=feature TEXT=variable up
 observe '/volumes.*.name' inside app 'test ! -e /data/file'
 observe '/volumes.*.external.name' inside app 'test ! -e /legacy/file'
-TEXT=variable up
+BRANCH=main TEXT=variable up
 observe '/volumes.*.name' inside app 'test -e /data/file'
 observe '/volumes.*.external.name' inside app 'test -e /legacy/file'

@@ -253,6 +253,7 @@ impl Case<'_> {
         let Some(copy) = &row.report else { return false };
         if evidence.stage == FailureStage::RolledBack
             || is_updating && job.update.deadline_ms <= SHORT_DEADLINE_MS
+            || self.record.is_converting_data() && matches!(evidence.symptom, SymptomKind::FailedCheck { .. })
         {
             return false;
         }

@@ -146,14 +146,16 @@ async fn stuck_job<'a>(
     candidates.into_iter().next()
 }
 
-/// Completes when a job of a first release has a persistent failure. No rollback will follow, so there is nothing to wait for.
-///
-/// For any release, it warns about a program that listens in the wrong place.
+/// Completes when a job of the release has a persistent failure, because its deadline may be minutes away. If a rollback has
+/// begun by then, its end is worth waiting for.
 async fn until_hopeless(stack: &JobName, number: u64, waiter: &Waiter, session: &Session) -> AwaitedVersion {
-    let details = session.try_read(calls::ShowStack { stack: stack.clone(), release: Some(number) }).await;
-    let StackDetails { release, last_done, .. } = details.map(|details| details.document).unwrap_or_default();
+    let read_release = async || {
+        let call = calls::ShowStack { stack: stack.clone(), release: Some(number) };
+        session.try_read(call).await.map(|details| details.document.release).unwrap_or_default()
+    };
+    let release = read_release().await;
     let awaited: Vec<AwaitedVersion> =
         release.changed.iter().filter_map(|job| version_of(stack, &release, job)).collect();
     let hopeless = diagnosis::until_certain(&awaited, waiter, session).await;
-    if last_done.is_none() { hopeless } else { pending().await }
+    if read_release().await.failure.is_none() { hopeless } else { pending().await }
 }
