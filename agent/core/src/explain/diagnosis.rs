@@ -321,10 +321,15 @@ impl Case<'_> {
         if let Some(key) = ledger.stack_of(&self.wanted.key)
             && let Some(stack) = ledger.stacks.get(&key)
         {
-            let number = stack.previous()?.number;
+            let previous = stack.previous()?;
+            let number = previous.number;
             let name = if key.owner == self.asker { key.name.clone() } else { key.to_string() };
+            // With a number, the command would also give databases their old images (PROTOCOL no-downgrade).
+            let has_newer_data =
+                ledger.members(&key).any(|(job, _)| ledger.keeps_newer_image(job, stack, previous));
+            let target = if has_newer_data { name } else { format!("{name} {number}") };
             return Some(Fix {
-                command: format!("covey rollback {name} {number}"),
+                command: format!("covey rollback {target}"),
                 text: format!("return the stack to release {number}, which worked"),
                 cost: ROLLBACK_COST,
             });
