@@ -36,7 +36,8 @@ fn command_start(words: &[OsString], verb: usize) -> Option<usize> {
     // The earliest place for a command is after the verb and the image.
     for (position, word) in words.iter().enumerate().skip(verb + 2) {
         let word = word.to_string_lossy();
-        if word == "--" {
+        // `covey compose run` has marked the arguments already.
+        if word == "--" || word.starts_with("--arg=") {
             return None;
         }
         let is_option = word.starts_with('-');
@@ -87,6 +88,7 @@ mod tests {
         for line in [
             "covey run a.toml b --wait",
             "covey run web db.toml",
+            "covey run --entrypoint=sh box --arg=-c --arg=id",
             "covey run box --set count=1 -- ls a",
             "covey exec web npm run build all",
             "covey logs up",
