@@ -16,7 +16,7 @@ use api::{
     },
 };
 use estimate::advice::AdviceOptions;
-use jobtext::words::{reword_job, reword_problem, reword_task};
+use jobtext::words::{has_job_words, reword_job, reword_problem, reword_task};
 use model::{error::Refusal, ids::JobKey, problem::Problem};
 use placement::why;
 
@@ -80,7 +80,7 @@ impl ReadHandler for calls::ExplainJob {
         let mut why = WhyJob { names, ..explained };
         let version = why.diagnoses.first().map(|diagnosis| diagnosis.version);
         let has_advice = version.is_some()
-            || why.list.items.iter().any(|task| !task.fixes.is_empty())
+            || why.list.items.iter().any(has_translation)
             || why.names.as_ref().is_some_and(|names| !names.is_empty());
         if has_advice && let Some(service) = Box::pin(service_of(&cx, &job, version)).await {
             reword_job(&mut why, &service);
@@ -117,7 +117,7 @@ impl ReadHandler for calls::ExplainTask {
         let response = gather::read(&cx, self).await?;
         let why: Why = response.decode_as()?;
         let version = why.diagnosis.as_ref().map(|diagnosis| diagnosis.version);
-        if version.is_none() && why.fixes.is_empty() {
+        if version.is_none() && !has_translation(&why) {
             return Ok(response);
         }
         let Some(service) = Box::pin(service_of(&cx, &job, version)).await else { return Ok(response) };
@@ -149,7 +149,7 @@ impl ReadHandler for calls::ListProblems {
         let mut reworded = 0;
         for problem in &mut problems.items {
             if reworded < MAX_REWORDED_PROBLEMS
-                && let Some(job) = job_to_set(problem)
+                && let Some(job) = job_to_reword(problem)
                 && let Some(service) = Box::pin(service_of(&cx, &job, None)).await
             {
                 reword_problem(problem, &service);
@@ -160,10 +160,15 @@ impl ReadHandler for calls::ListProblems {
     }
 }
 
-/// Returns the job of a problem for which a `covey set` is suggested.
-fn job_to_set(problem: &Problem) -> Option<JobKey> {
+fn has_translation(task: &Why) -> bool {
+    !task.fixes.is_empty() || task.obstacles.iter().any(|obstacle| has_job_words(&obstacle.text))
+}
+
+/// Returns the job of a problem whose cause or fixes have a translation.
+fn job_to_reword(problem: &Problem) -> Option<JobKey> {
     let job = JobKey { owner: problem.owner.clone()?, name: problem.job.clone()? };
-    problem.fixes.iter().any(|fix| fix.command.contains("covey set ")).then_some(job)
+    (has_job_words(&problem.cause) || problem.fixes.iter().any(|fix| has_job_words(&fix.command)))
+        .then_some(job)
 }
 
 impl ReadHandler for calls::Predict {

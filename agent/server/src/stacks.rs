@@ -7,7 +7,6 @@ use api::{
     calls,
     documents::{
         Single,
-        change::ReleaseName,
         stack::{ReleaseFailure, ReleaseItem, StackDetails},
     },
 };
@@ -21,10 +20,18 @@ use model::{
     ids::{JobKey, Principal},
 };
 
-use crate::request::{
-    context::Context,
-    read::{Query, ReadHandler, list},
+use crate::{
+    jobs::sources::words::reword_statuses,
+    request::{
+        context::Context,
+        encoded::Encoded,
+        gather,
+        read::{Query, ReadHandler, list},
+    },
 };
+
+/// How many waiting jobs or failed releases in a response get Compose terms. Each one needs a conversion of its stack.
+const MAX_REWORDED: usize = 10;
 
 impl ReadHandler for calls::ShowStack {
     type State = ();
@@ -62,6 +69,20 @@ impl ReadHandler for calls::ShowStack {
             })
         })
     }
+
+    async fn receive(self, cx: Context<'_>, _: &()) -> Result<Encoded<Self::Response>, Refusal> {
+        let key = cx.key(&self.stack);
+        let response = gather::read(&cx, self).await?;
+        let mut document: StackDetails = response.decode_as()?;
+        let mut reworded = usize::from(reword_failure(&cx, &key, &mut document.release).await);
+        for (job, why) in &mut document.waiting {
+            let version = document.release.versions.get(job).copied();
+            if reworded < MAX_REWORDED && reword_statuses(&cx, &key.sibling(job), version, vec![why]).await {
+                reworded += 1;
+            }
+        }
+        if reworded == 0 { Ok(response) } else { response.map(|single| Single { document, ..single }) }
+    }
 }
 
 impl ReadHandler for calls::ListReleases {
@@ -75,6 +96,29 @@ impl ReadHandler for calls::ListReleases {
             Ok(list(seen, coverage, releases.map(|release| describe(release, &key, &reader)).collect()))
         })
     }
+
+    async fn receive(self, cx: Context<'_>, _: &()) -> Result<Encoded<Self::Response>, Refusal> {
+        let key = cx.key(&self.stack);
+        let response = gather::read(&cx, self).await?;
+        let mut releases = response.decode()?;
+        let mut reworded = 0;
+        for release in &mut releases.items {
+            if reworded < MAX_REWORDED && reword_failure(&cx, &key, release).await {
+                reworded += 1;
+            }
+        }
+        if reworded == 0 { Ok(response) } else { response.map(|_| releases) }
+    }
+}
+
+/// Rewrites the cause of a failed release in the words of its Compose file. Returns whether it had a translation.
+async fn reword_failure(cx: &Context<'_>, key: &StackKey, release: &mut ReleaseItem) -> bool {
+    let Some(failure) = &mut release.failure else { return false };
+    let version = release.versions.get(&failure.job).copied();
+    let job = key.sibling(&failure.job);
+    let mut texts = vec![&mut failure.cause];
+    texts.extend(&mut release.explanation);
+    reword_statuses(cx, &job, version, texts).await
 }
 
 /// The access check has covered the stack's owner, but not the limit of an API token (PROTOCOL stack-limit).
@@ -131,22 +175,4 @@ fn describe(release: &Release, key: &StackKey, reader: &Principal) -> ReleaseIte
         summary: release.change_text(),
         explanation: release.outcome_sentences(&name),
     }
-}
-
-/// Returns the release that this request has begun in the stack of a job. `before` is the ledger before the proposal.
-pub(crate) fn begun_release(cx: &Context<'_>, before: &Ledger, job: &JobKey) -> Option<ReleaseName> {
-    let now = cx.ledger();
-    let key = now.stack_of(job)?;
-    let latest = now.stacks.get(&key)?.latest()?;
-    let earlier = before.stacks.get(&key).and_then(|stack| stack.release(latest.number));
-    // A repeated request began its release in an earlier attempt.
-    let is_own = earlier.is_none() || before.previous_answer(&cx.stamp).is_some();
-    is_own.then_some(ReleaseName { stack: key.name, number: latest.number })
-}
-
-/// Returns the release that is still running in the stack of a job.
-pub(crate) fn running_release(ledger: &Ledger, job: &JobKey) -> Option<ReleaseName> {
-    let key = ledger.stack_of(job)?;
-    let latest = ledger.stacks.get(&key)?.latest().filter(|it| it.state == ReleaseState::Running)?;
-    Some(ReleaseName { stack: key.name, number: latest.number })
 }

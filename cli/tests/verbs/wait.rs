@@ -409,3 +409,28 @@ fn a_failed_certificate_order_replaces_the_url_of_a_domain() {
     assert!(done.out.ends_with("running\nweb is at http://10.0.0.1:8080\n"), "{done:?}");
     assert!(done.err.contains("https://app.test is not ready: no DNS record"), "{done:?}");
 }
+
+#[test]
+fn a_release_is_not_reported_as_done_while_a_port_is_closed() {
+    let mut deaf = task(0, "running", None, None);
+    deaf["ports"] = json!({"http": 80});
+    let mut exists = false;
+    let fake = FakeAgent::new(move |_, call| match call {
+        Call::Jobs(JobsCall::RunAll(_)) => {
+            exists = true;
+            let jobs = json!([{"version": 1, "was": null, "changed": true}]);
+            vec![item(json!({"jobs": jobs, "release": {"stack": "shop", "number": 1}})), end()]
+        }
+        Call::Stacks(_) => {
+            let release = json!({"release": 1, "state": "done", "changed": ["web"]});
+            vec![item(json!({"name": "shop", "release": release, "jobs": [{"name": "web"}]})), end()]
+        }
+        Call::Jobs(JobsCall::Watch(_) | JobsCall::ShowJob(_)) if exists => {
+            vec![job("yes", std::slice::from_ref(&deaf)), end()]
+        }
+        _ => vec![refuse(ErrorCode::NotFound, "no such job", None)],
+    });
+    let done = fake.covey(&["run", "--wait", "--timeout", "2s", &fake.file("web.toml", WEB)]);
+    assert_eq!((done.code, done.out.as_str()), (Some(1), "created web v1\nrelease 1 of shop\n"), "{done:?}");
+    assert!(done.err.contains("not all ports accept connections"), "{done:?}");
+}

@@ -64,6 +64,16 @@ pub enum Error {
     Failed(Failure),
 }
 
+impl Error {
+    /// Describes the error for a message that has already named the command.
+    pub fn reason(&self) -> String {
+        match self {
+            Error::Failed(failure) if failure.program.is_some() => failure.why.clone(),
+            other => other.to_string(),
+        }
+    }
+}
+
 /// A command to execute in a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exec {

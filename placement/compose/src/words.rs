@@ -43,7 +43,8 @@ const KEYS: &[(&str, &[&str])] = &[
 ];
 
 /// Phrases of covey's advice, and what they are called in a Compose file.
-const PHRASES: [(&str, &str); 3] = [
+const PHRASES: [(&str, &str); 4] = [
+    ("`max_per` node", "`max_replicas_per_node`"),
     ("`start`", "`start_period`"),
     ("the job's file", "the Compose file"),
     ("run it with kind = \"batch\" (in a Compose file, restart: \"no\")", "give it `restart: \"no\"`"),
@@ -76,11 +77,16 @@ fn compose_value(key: &str, value: &str) -> String {
     }
 }
 
-fn file_and_line(place: &Place) -> String {
-    format!("{}:{}", place.source.path.display(), place.line())
-}
-
 impl Job {
+    /// Says where a dotted key is written, and whether the job has another value than that.
+    fn file_and_line(&self, key: &str) -> String {
+        let place = self.place_of_key(key);
+        let is_overridden =
+            self.overridden.iter().any(|other| is_within(key, other) || is_within(other, key));
+        let remark = if is_overridden { ", overridden outside the file" } else { "" };
+        format!("{}:{}{remark}", place.source.path.display(), place.line())
+    }
+
     fn place_of_key(&self, key: &str) -> &Place {
         self.place_of(&key.split('.').map(str::to_owned).collect::<Vec<_>>())
     }
@@ -109,24 +115,54 @@ impl Job {
 
     /// Like [`Self::name_key`], with the file and the line.
     pub fn locate_key(&self, key: &str) -> String {
-        format!("{} ({})", self.name_key(key), file_and_line(self.place_of_key(key)))
+        format!("{} ({})", self.name_key(key), self.file_and_line(key))
     }
 
-    /// Replaces the job keys in a message with Compose keys.
+    /// Replaces the job keys in a message with Compose keys, and a `covey set` with a change of the file.
     pub fn reword(&self, text: &str) -> String {
         let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"._".contains(c);
         let mut reworded = String::new();
         for piece in text.split_inclusive(is_separator) {
             let word = piece.trim_end_matches(is_separator).trim_end_matches('.');
             // A key without a dot, such as `count`, may be an ordinary word. A key before `=` is part of a command.
-            let is_key =
-                word.contains('.') && !piece.ends_with('=') && KEYS.iter().any(|(key, _)| *key == word);
+            let is_quoted = reworded.ends_with('`') && piece.ends_with('`');
+            let is_key = (word.contains('.') || is_quoted)
+                && !piece.ends_with('=')
+                && KEYS.iter().any(|(key, _)| *key == word);
             match self.compose_key(word).filter(|_| is_key) {
                 Some(name) => reworded.push_str(&piece.replacen(word, name, 1)),
                 None => reworded.push_str(piece),
             }
         }
-        PHRASES.iter().fold(reworded, |text, (old, new)| text.replace(old, new))
+        let reworded = PHRASES.iter().fold(reworded, |text, (old, new)| text.replace(old, new));
+        self.reword_shortages(self.reword_commands(&reworded))
+    }
+
+    /// Replaces each `covey set` of this job that a message quotes with a change of the file.
+    pub fn reword_commands(&self, text: &str) -> String {
+        let mut reworded = text.to_owned();
+        for old in text.split('`').filter(|it| it.starts_with("covey ")) {
+            if let Some(Advice { edits, command }) = self.advise(old, None).filter(|it| !it.edits.is_empty())
+            {
+                let new = format!("`{command}` after you {}", edits.join(" and "));
+                reworded = reworded.replace(&format!("`{old}`"), &new);
+            }
+        }
+        reworded
+    }
+
+    /// Names the key that asks for a resource of which the nodes have too little.
+    fn reword_shortages(&self, mut text: String) -> String {
+        for resource in ["memory", "cpu"] {
+            let key = match &self.document["task"][resource] {
+                // The request is automatic.
+                amount if amount.is_null() || amount.is_object() && amount["min"].is_null() => continue,
+                amount if amount.is_object() => format!("task.{resource}.min"),
+                _ => format!("task.{resource}"),
+            };
+            text = text.replace(&format!("{resource}: needs "), &format!("{} needs ", self.locate_key(&key)));
+        }
+        text
     }
 
     /// Translates a command line that contains a `covey set` of this job. Only keys within `table` count, if it is given.
@@ -168,7 +204,7 @@ impl Job {
                 })
             }
         };
-        let line = file_and_line(self.place_of_key(key));
+        let line = self.file_and_line(key);
         format!("set `{setting}` in the service `{}` ({line})", self.service_name)
     }
 

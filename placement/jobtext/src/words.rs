@@ -7,6 +7,22 @@ use serde_json::Value;
 
 use crate::blame::refused_key;
 
+/// What marks a status text that has a translation.
+const JOB_WORDS: [&str; 5] =
+    ["covey set ", "memory: needs ", "cpu: needs ", "`max_per`", "`max_unavailable`"];
+
+/// Whether a status text is worth the conversion of its stack.
+pub fn has_job_words(text: &str) -> bool {
+    JOB_WORDS.iter().any(|words| text.contains(words))
+}
+
+/// Rewrites a status text, such as the reason for which a task waits.
+pub fn reword_status(text: &mut String, job: &Job) {
+    if has_job_words(text) {
+        *text = job.reword(text);
+    }
+}
+
 /// Rewrites the explanation of a job.
 pub fn reword_job(why: &mut WhyJob, job: &Job) {
     why.list.items.iter_mut().for_each(|task| reword_task(task, job));
@@ -18,12 +34,15 @@ pub fn reword_job(why: &mut WhyJob, job: &Job) {
 
 /// Rewrites the explanation of a task.
 pub fn reword_task(why: &mut Why, job: &Job) {
+    why.reason.iter_mut().for_each(|reason| reword_status(reason, job));
+    why.obstacles.iter_mut().for_each(|obstacle| reword_status(&mut obstacle.text, job));
     why.fixes.iter_mut().for_each(|fix| reword_fix(&mut fix.command, &mut fix.text, job, None));
     why.diagnosis.iter_mut().for_each(|diagnosis| reword_diagnosis(diagnosis, job));
 }
 
 /// Rewrites an item in the list of the cell's problems.
 pub fn reword_problem(problem: &mut Problem, job: &Job) {
+    reword_status(&mut problem.cause, job);
     problem.fixes.iter_mut().for_each(|fix| reword_fix(&mut fix.command, &mut fix.text, job, None));
 }
 

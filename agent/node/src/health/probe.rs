@@ -196,7 +196,9 @@ impl Command {
         let shown = &self.shown;
         let output = match ran {
             Ok(Ok(output)) => output,
-            Ok(Err(why)) => return Attempt::new(false, format!("`{shown}` was not run: {why}")),
+            Ok(Err(error)) => {
+                return Attempt::new(false, format!("`{shown}` was not run: {}", error.reason()));
+            }
             Err(why) => return Attempt::new(false, format!("`{shown}` was not run: {why}")),
         };
         let line = last_line(&String::from_utf8_lossy(&output.text));

@@ -7,10 +7,7 @@ use ledger::{Command, Expect, RunTime, UpdateVerb};
 use model::ids::JobKey;
 
 use super::submit::{as_read, check_count};
-use crate::{
-    request::{change::ChangeHandler, connection::Decided, context::Context},
-    stacks,
-};
+use crate::request::{change::ChangeHandler, connection::Decided, context::Context};
 
 impl ChangeHandler for calls::ControlUpdate {
     type State = ();
@@ -58,7 +55,7 @@ pub(crate) async fn commit_change(
     let text = format!("{by} {text}{}", cx.remark());
     let before = cx.ledger();
     let (done, changed) = cx.propose(command).await?;
-    let release = stacks::begun_release(cx, &before, &key);
+    let release = super::releases::begun_release(cx, &before, &key);
     if changed {
         cx.record(EventRecord { index, ..of_job(kind, &key, text) });
     }

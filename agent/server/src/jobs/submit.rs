@@ -209,9 +209,9 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
         }
     };
     let submitted = jobs.iter().zip(documents).map(|(new, document)| submitted(&new.job, document)).collect();
-    let begun = jobs.iter().find_map(|new| crate::stacks::begun_release(cx, &before, &new.job));
+    let begun = jobs.iter().find_map(|new| super::releases::begun_release(cx, &before, &new.job));
     let release =
-        begun.or_else(|| jobs.iter().find_map(|new| crate::stacks::running_release(&now, &new.job)));
+        begun.or_else(|| jobs.iter().find_map(|new| super::releases::running_release(&now, &new.job)));
     Ok(SubmittedAll { jobs: submitted, dropped, notes, release })
 }
 

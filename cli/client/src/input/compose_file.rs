@@ -110,6 +110,11 @@ impl Places {
         Some(format!("{}:{}", place.source.path.display(), place.line()))
     }
 
+    /// Replaces a `covey set` in a note from the cell with a change of the file.
+    pub(crate) fn reword_note(&self, note: &mut String) {
+        self.0.iter().for_each(|job| *note = job.reword_commands(note));
+    }
+
     /// Prefixes a refusal from the cell with a file and line, if it names one of the stack's ports, domains
     /// or jobs.
     pub(crate) fn add_to(&self, failure: Failure) -> Failure {

@@ -54,3 +54,38 @@ fn a_misspelled_key_gets_a_suggestion() {
         with(&[("compose.yaml", &one("enviroment: [A=1]"))], &Facts::default(), |_| {}).unwrap_err();
     assert!(rejected.report.contains("did you mean `environment`?"), "{rejected:?}");
 }
+
+#[test]
+fn a_quoted_command_becomes_a_change_of_the_file() {
+    let stack = stack(&[("compose.yaml", FILE)]);
+    let web = stack.jobs.iter().find(|it| it.name == "shop-web").unwrap();
+    assert_eq!(
+        web.reword("with `covey set ann/shop-web task.memory=16MiB`, it fits"),
+        "with `covey up` after you set `mem_limit: 16m` in the service `web` (compose.yaml:4), it fits"
+    );
+    let of_other_job = "with `covey set ann/other task.memory=16MiB`, it fits";
+    assert_eq!(web.reword(of_other_job), of_other_job);
+    assert_eq!(web.reword("use `publish` to publish it"), "use `ports` to publish it");
+}
+
+#[test]
+fn a_shortage_names_the_key_that_asks_for_the_resource() {
+    let stack = stack(&[("compose.yaml", FILE)]);
+    let web = stack.jobs.iter().find(|it| it.name == "shop-web").unwrap();
+    assert_eq!(
+        web.reword("memory: needs 8 MiB; cpu: needs 0.1 cores"),
+        "`mem_limit` of the service `web` (compose.yaml:4) needs 8 MiB; cpu: needs 0.1 cores"
+    );
+}
+
+#[test]
+fn only_a_key_that_was_changed_outside_the_file_is_called_overridden() {
+    let mut stack = stack(&[("compose.yaml", FILE)]);
+    let web = stack.jobs.iter_mut().find(|it| it.name == "shop-web").unwrap();
+    web.overridden.insert("task.memory.max".into());
+    assert_eq!(
+        web.locate_key("task.memory"),
+        "`mem_limit` of the service `web` (compose.yaml:4, overridden outside the file)"
+    );
+    assert_eq!(web.locate_key("task.image"), "`image` of the service `web` (compose.yaml:3)");
+}

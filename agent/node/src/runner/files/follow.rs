@@ -270,7 +270,7 @@ fn execute(exe: &std::path::Path, bundle: &Bundle, words: &[String]) -> io::Resu
     let env = crate::health::probe::environment(bundle).map_err(|why| not_run(&why))?;
     let args = expanded(words, &env).map_err(|failure| not_run(&failure.why))?;
     let ran = exec::run(exe, bundle, &Exec { args, ..Exec::default() }, COMMAND_TIMEOUT, 0);
-    match ran.map_err(|error| not_run(&error))?.status {
+    match ran.map_err(|error| not_run(&error.reason()))?.status {
         Some(status) if status.is_success() => Ok(()),
         Some(status) => Err(io::Error::other(format!("{status} (`covey exec` shows its output)"))),
         None => Err(io::Error::other(format!("did not end within {} s", COMMAND_TIMEOUT.as_secs()))),

@@ -6,7 +6,7 @@ use api::{
     JobName, calls,
     documents::{job::JobDetails, task::Task},
 };
-use model::{error::ErrorCode, job::Job, task::State};
+use model::{error::ErrorCode, task::State};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -63,11 +63,7 @@ async fn until_ready(
     session: &Session,
 ) -> Result<Value, Failure> {
     let details: JobDetails = session.read(calls::ShowJob { job: name.clone() }).await?;
-    let target = match Job::from_document(&details.document) {
-        Ok(job) => wait::Target::of(&job, name.clone(), details.job.version),
-        Err(_) => wait::Target::without_definition(&details, name.clone()),
-    };
-    wait::settle(target, timeout, session).await
+    wait::settle(wait::Target::newest(&details, name.clone()), timeout, session).await
 }
 
 async fn until_down(

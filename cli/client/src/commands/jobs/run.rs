@@ -115,7 +115,8 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
     if is_one {
         done = json!(all.clone().into_only_job());
     }
-    let SubmittedAll { jobs: submitted, dropped, notes, release } = all;
+    let SubmittedAll { jobs: submitted, dropped, mut notes, release } = all;
+    notes.iter_mut().for_each(|note| places.reword_note(note));
     print_notes(&notes);
     if args.prune && !is_release {
         for name in &dropped {

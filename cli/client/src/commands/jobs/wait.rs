@@ -93,6 +93,40 @@ pub(super) async fn settle(
     timeout: Option<DurationArg>,
     session: &Session,
 ) -> Result<Value, Failure> {
+    let Settled { mut document, how } = follow(&target, timeout, session).await?;
+    hide_env(&mut document);
+    if !session.out.is_json() {
+        session.out.print(&document, |_: &Value| format!("{} is settled: {how}", target.job))?;
+    }
+    Ok(document)
+}
+
+/// Waits until a job that the cell considers settled also accepts connections on its ports.
+pub(crate) async fn until_listening(
+    name: JobName,
+    timeout: Option<DurationArg>,
+    session: &Session,
+) -> Result<(), Failure> {
+    let details: JobDetails = session.read(calls::ShowJob { job: name.clone() }).await?;
+    let target = Target::newest(&details, name);
+    if Progress::of(&details, &target).ports == Ports::Closed {
+        Box::pin(follow(&target, timeout, session)).await?;
+    }
+    Ok(())
+}
+
+/// A job that has settled, and whose ports are open.
+struct Settled {
+    document: Value,
+    /// A description such as `2 tasks running`.
+    how: String,
+}
+
+async fn follow(
+    target: &Target,
+    timeout: Option<DurationArg>,
+    session: &Session,
+) -> Result<Settled, Failure> {
     let name = &target.job;
     let hint = format!(
         "`covey show {name}` shows its status; `covey job abort {name}` undoes an update, `covey stop {name}` ends the job"
@@ -100,7 +134,7 @@ pub(super) async fn settle(
     let waiter = Waiter::new(format!("the job {name} continues"), hint);
     let ports_timeout = if timeout.is_some() { Duration::MAX } else { CLOSED_PORTS_TIMEOUT };
     let mut settling = Settling::new(ports_timeout);
-    let goal = async || -> Result<Step, Failure> { settling.check(&target, &waiter, session).await };
+    let goal = async || -> Result<Step, Failure> { settling.check(target, &waiter, session).await };
     let awaited = [AwaitedVersion { job: name.clone(), version: target.version }];
     let ended = tokio::select! {
         ended = waiter.until(timeout, goal) => ended,
@@ -109,14 +143,10 @@ pub(super) async fn settle(
     waiter.clear();
     let late = ended?;
     match settling.last {
-        Some((mut document, Progress { verdict: Verdict::Settled(how), ports: Ports::Open, .. })) => {
-            hide_env(&mut document);
-            if !session.out.is_json() {
-                session.out.print(&document, |_: &Value| format!("{name} is settled: {how}"))?;
-            }
-            Ok(document)
+        Some((document, Progress { verdict: Verdict::Settled(how), ports: Ports::Open, .. })) => {
+            Ok(Settled { document, how })
         }
-        last => Err(unsettled(&target, last, late, session).await),
+        last => Err(unsettled(target, last, late, session).await),
     }
 }
 

@@ -12,9 +12,12 @@ use model::error::ErrorCode;
 use crate::{
     args::values::times::DurationArg,
     commands::{
-        jobs::wait::{
-            self,
-            diagnosis::{self, AwaitedVersion},
+        jobs::{
+            goal::time_left,
+            wait::{
+                self,
+                diagnosis::{self, AwaitedVersion},
+            },
         },
         waiting::{Step, Waiter},
     },
@@ -30,7 +33,7 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until a release is done, or until it has failed and its rollback is complete.
 ///
-/// Fails unless the release is done, after `timeout`, or on Ctrl-C.
+/// Fails unless the release is done and its services accept connections, after `timeout`, or on Ctrl-C.
 pub(crate) async fn until_ended(
     stack: &JobName,
     number: u64,
@@ -52,11 +55,19 @@ pub(crate) async fn until_ended(
     };
     waiter.clear();
     let late = ended?;
-    let Some(StackDetails { release, waiting, .. }) = following.last else {
+    let Some(StackDetails { release, waiting, jobs, .. }) = following.last else {
         let message = format!("the cell did not report the state of release {number} of {stack}");
         return Err(waiter.unsettled(message));
     };
     if release.state.is(ReleaseState::Done) {
+        // The cell lets a new service without health checks settle while its ports are closed.
+        for job in &jobs {
+            if release.changed.contains(&job.name) {
+                let name = JobName { owner: stack.owner.clone(), name: job.name.clone() };
+                let timeout = timeout.map(|timeout| time_left(timeout, waiter.elapsed()));
+                wait::until_listening(name, timeout, session).await?;
+            }
+        }
         return session.out.print_unless_json(&format!("release {} of {stack} is done", release.release));
     }
 

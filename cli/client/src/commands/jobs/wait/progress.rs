@@ -49,6 +49,14 @@ impl Target {
         Target { job, version, kind: Kind::Batch, checked: false, overrides: BTreeMap::new() }
     }
 
+    /// The newest version of a job.
+    pub(crate) fn newest(details: &JobDetails, name: JobName) -> Self {
+        match Job::from_document(&details.document) {
+            Ok(job) => Target::of(&job, name, details.job.version),
+            Err(_) => Target::without_definition(details, name),
+        }
+    }
+
     /// The newest version of a job whose definition the user may not read, or the cell no longer keeps.
     pub(crate) fn without_definition(details: &JobDetails, job: JobName) -> Self {
         let kind = if details.job.kind.is(Kind::Batch) { Kind::Batch } else { Kind::Service };
