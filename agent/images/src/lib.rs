@@ -17,6 +17,7 @@ mod push;
 pub mod registry;
 mod replica_check;
 mod replicate;
+mod seeds;
 mod serve;
 pub mod start;
 mod tenants;

@@ -379,13 +379,18 @@ impl Images {
     }
 
     /// Images of all tasks on this node, of all jobs in the cell, and of each stack's current and previous release.
+    /// A seed that has filled its volumes does not count.
     pub(crate) async fn in_use(&self) -> Result<Vec<Digest>, Refusal> {
-        let mut used = self.inner.node.read(|core| core.images()).await.ok_or_else(|| agent_ending(()))?;
+        let spent = self.spent_seeds().await?;
+        let ignored = spent.clone();
+        let of_tasks = self.inner.node.read(move |core| core.images_without(&ignored));
+        let mut used = of_tasks.await.ok_or_else(|| agent_ending(()))?;
         let ledger = self.inner.cell.state();
         let of_jobs =
             ledger.jobs.values().filter(|job| needs_images(job)).flat_map(|job| job.needed_images());
         let of_stacks = ledger.stacks.values().flat_map(|stack| stack.needed_images());
-        let manifests = of_jobs.chain(of_stacks).flat_map(|image| Pinned(image).manifests());
+        let needed = of_jobs.chain(of_stacks).filter(|(name, _)| !spent.contains(*name));
+        let manifests = needed.flat_map(|(_, image)| Pinned(image).manifests());
         used.extend(manifests.map(|(_, manifest)| manifest.to_owned()));
         Ok(used.iter().filter_map(|digest| digest.parse().ok()).collect())
     }

@@ -1,7 +1,8 @@
 //! Garbage collection of unused images: by age, under disk pressure, and by `covey image prune`. Each node
 //! collects its own images. Images of jobs in the ledger and of runs on this node are kept, and so are running
 //! transfers. An image that was loaded from a file may exist nowhere else, so it is removed only on request.
-//! The images of stopped jobs, and of each stack's current and previous release, are always kept.
+//! The images of stopped jobs, and of each stack's current and previous release, are always kept, except for
+//! spent seeds (see `seeds`).
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 

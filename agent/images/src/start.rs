@@ -8,6 +8,7 @@ use crate::{
     prune::{EndedRuns, GcPolicy, collect_garbage},
     replica_check::maintain_replicas,
     report,
+    seeds::collect_seeds,
 };
 
 /// Starts the loops that replicate, prune and report this node's images.
@@ -22,5 +23,6 @@ pub fn start(
         supervisor.spawn("image copies", maintain_replicas(images.clone()));
     }
     supervisor.spawn("image pruning", collect_garbage(images.clone(), policy, ended_runs));
+    supervisor.spawn("seed pruning", collect_seeds(images.clone()));
     supervisor.spawn("image reports", report(images.clone(), handles.node.clone()));
 }

@@ -121,6 +121,7 @@ pub use crate::{
         EarlierName, VolumeChange, VolumeCopy, VolumeRecord, VolumeStep, VolumeUpdate, Volumes,
         mirrors::{self, Mirror, MirrorChange, MirrorStep, Pair, PairChange},
         replicas,
+        seeds::Seeds,
     },
 };
 

@@ -214,12 +214,12 @@ impl Stack {
         self.definitions.get(&release.jobs.get(job)?.definition)
     }
 
-    /// The pinned images of the current and the previous release, which must not be pruned.
-    pub fn needed_images(&self) -> impl Iterator<Item = &String> {
+    /// The names and pinned images of the current and the previous release, which must not be pruned.
+    pub fn needed_images(&self) -> impl Iterator<Item = (&String, &String)> {
         let jobs =
             self.current().into_iter().chain(self.previous()).flat_map(|release| release.jobs.values());
         let definitions = jobs.filter_map(|job| self.definitions.get(&job.definition));
-        definitions.flat_map(|definition| definition.images.values())
+        definitions.flat_map(|definition| definition.images.iter())
     }
 
     /// The size that counts against the owner's share of the ledger.

@@ -9,6 +9,7 @@
 pub mod mirrors;
 mod renames;
 pub mod replicas;
+pub mod seeds;
 
 use std::{collections::BTreeSet, sync::Arc};
 

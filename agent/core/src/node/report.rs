@@ -37,11 +37,27 @@ impl NodeCore {
 
     /// The digests of the manifests of all copies, for all architectures.
     pub fn images(&self) -> BTreeSet<String> {
+        self.images_without(&BTreeSet::new())
+    }
+
+    /// Like [`NodeCore::images`], but ignores the mounts of the images with these names.
+    pub fn images_without(&self, ignored: &BTreeSet<String>) -> BTreeSet<String> {
         let all = self.tasks.values().map(|task| &task.record.spec).flat_map(|spec| {
-            let of_volumes = spec.container.images().map(|(_, digest)| digest);
+            let mounted = spec.container.images().filter(|(name, _)| !ignored.contains(*name));
+            let of_volumes = mounted.map(|(_, digest)| digest);
             spec.pinned().manifests().map(|(_, manifest)| manifest).chain(of_volumes)
         });
         all.map(str::to_owned).collect()
+    }
+
+    /// The container of each copy, with the name of the volumes that it mounts.
+    pub fn containers_with_volume_keys(&self) -> Vec<(&Container, VolumeKey)> {
+        let mut all: Vec<(&Container, VolumeKey)> = Vec::new();
+        for task in self.tasks.values() {
+            let spec = &task.record.spec;
+            all.push((&spec.container, spec.container.volume_key(&spec.job, task.record.key.index)));
+        }
+        all
     }
 
     /// The run whose container exists now, and the pid of its init.

@@ -220,14 +220,11 @@ fn devices_at(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(devices)
 }
 
-/// Whether the image would only fill a volume that is filled already. The cell keeps no spare copies of such an image, so
+/// Whether the image would only fill a volume that is filled already. The cell deletes such an image, so
 /// the task must start without it.
 pub(super) fn is_spent_seed(containers: &Containers, start: &StartRun, image: &str) -> bool {
     let container = &start.spec.container;
-    let mount =
-        container.volumes.iter().find(|it| matches!(&it.source, Source::Image(name) if name == image));
-    let name = mount.and_then(|mount| mount.path.strip_prefix("/.covey/fill/"));
-    let Some(name) = name.filter(|_| folder::is_seed(image)) else { return false };
+    let Some(name) = container.seeded_volume(image) else { return false };
     let (job, index) = container.volume_holder(&start.spec.job, start.run.key.index);
     let path = containers.storage.volumes.path(&job, index, name);
     path.is_dir() && !SizedDir::at(&path, Space::Reserved).empty_marker().exists()

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use agent_core::event::{RunEvent, StartRun};
 use agent_images::{FetchError, FetchPhase, Fetched, Images, own_manifest};
 use model::{
-    image::Pinned,
+    image::{Pinned, folder},
     task::symptom::{Symptom, SymptomKind},
 };
 use oci_image::{content::Lease, digest::Digest};
@@ -144,6 +144,13 @@ impl Watched {
 
 fn failed_pull(images: &Images, name: &str, error: &FetchError) -> Box<Symptom> {
     let kind = SymptomKind::FailedPull { image: name.to_owned(), failure: error.pull_failure() };
+    if folder::is_seed(name)
+        && matches!(error, FetchError::NotFound { .. } | FetchError::AllSourcesFailed { .. })
+    {
+        let cause = "cannot fill a new volume: no node offers the uploaded folder, which covey deletes after its \
+                     first use; if the service has lost its volume, `covey up` sends the folder again";
+        return Symptom::new(kind, cause);
+    }
     Symptom::new(kind, &format!("cannot pull the image: {}", images.public_text(&error.to_string())))
 }
 

@@ -5,6 +5,8 @@ use std::{
     fs::{self, File, Permissions},
     os::unix::fs::{PermissionsExt as _, symlink},
     path::Path,
+    thread::sleep,
+    time::{Duration, Instant},
 };
 
 use ledger::level::LEVEL;
@@ -88,6 +90,14 @@ fn a_user_sends_what_he_builds_and_large_files() {
     // The image's name is private to its owner.
     let other = node.run("name = 'other'\n[task]\nimage = 'shop-web:latest'\ncommand = ['/busybox']");
     assert!(text(&other).contains("no node has an image named shop-web:latest"), "{other:?}");
+
+    // The upload of `./data` is deleted, and the following updates work without it.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while done(ann.command(&["image", "ls", "--json"])).contains("covey-fill-") {
+        assert!(Instant::now() < deadline, "the seed is still there");
+        sleep(Duration::from_millis(500));
+    }
+    assert_eq!(shell("/busybox stat -c %s /data/large"), "1048578");
 
     fs::set_permissions(write(&dir, "html/.env", "password"), Permissions::from_mode(0o600)).unwrap();
     run();

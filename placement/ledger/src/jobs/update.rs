@@ -466,11 +466,11 @@ impl JobRecord {
         Ok(self.answer(true))
     }
 
-    /// Returns the pinned images that the job's tasks need now or would need after a rollback.
-    pub fn needed_images(&self) -> impl Iterator<Item = &String> {
+    /// Returns the pinned images that the job's tasks need now or would need after a rollback, each after its name.
+    pub fn needed_images(&self) -> impl Iterator<Item = (&String, &String)> {
         let needed = self.needed_versions();
         let versions = self.versions.iter().filter(move |record| needed.contains(&record.version));
-        self.images.values().chain(versions.flat_map(|record| record.images.values()))
+        self.images.iter().chain(versions.flat_map(|record| record.images.iter()))
     }
 
     /// The versions that must stay stored: the present one, those of the update, and the last one that passed.

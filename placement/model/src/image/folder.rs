@@ -17,7 +17,7 @@ pub fn is_exact(name: &str) -> bool {
 
 /// Whether the image only fills a new volume. Nothing needs such an image afterwards.
 pub fn is_seed(name: &str) -> bool {
-    let target = upload_name(name).and_then(|name| name.split_once(EXACT));
+    let target = upload_name(name).and_then(|name| name.rsplit_once('/'));
     target.is_some_and(|(_, target)| target.starts_with("covey-fill-"))
 }
 
@@ -30,6 +30,7 @@ mod tests {
         let name = "files.invalid/shop-db/exact/covey-fill-dir-data:latest";
         assert_eq!(upload_name(&format!("ann.user.invalid/{name}")), Some(name));
         assert!(is_exact(name) && is_seed(name));
+        assert!(is_seed("files.invalid/shop-db/covey-fill-dir-data") && !is_seed("ghcr.io/covey-fill-a"));
         assert!(!is_seed("files.invalid/shop-db/exact/conf") && !is_exact("ghcr.io/exact/app"));
     }
 }

@@ -196,6 +196,13 @@ impl Container {
         })
     }
 
+    /// Returns the name of the volume that the image fills, if the task mounts the image as a seed.
+    pub fn seeded_volume(&self, image: &str) -> Option<&str> {
+        let mount =
+            self.volumes.iter().find(|it| matches!(&it.source, Source::Image(name) if name == image))?;
+        mount.path.strip_prefix("/.covey/fill/").filter(|_| crate::image::folder::is_seed(image))
+    }
+
     /// Returns the names of the volumes that tie a task to its node. A host path with `stay` is represented
     /// by the empty `STAY_VOLUME`.
     pub fn kept_volumes(&self) -> impl Iterator<Item = &str> {

@@ -1,7 +1,7 @@
 //! The commands that help when a node cannot get an image.
 
 use api::documents::why::Fix;
-use model::task::symptom::PullFailure;
+use model::{image::folder, task::symptom::PullFailure};
 
 use super::{ADVICE_COST, CORRECTION_COST, corrections::quoted};
 
@@ -9,6 +9,12 @@ use super::{ADVICE_COST, CORRECTION_COST, corrections::quoted};
 pub(super) fn fixes(image: &str, failure: &PullFailure, job: Option<&str>) -> Vec<Fix> {
     let name = quoted(image);
     let advice = |command: String, text: &str| Fix { command, text: text.to_owned(), cost: ADVICE_COST };
+    if folder::is_seed(image) {
+        return vec![advice(
+            "covey up".to_owned(),
+            "send the folder again, from the directory of the Compose file",
+        )];
+    }
     // A job is pinned to a digest, so other content under the same name helps only once the job is submitted again.
     let resubmit_after = |command: String, text: &str| match job {
         Some(job) => advice(format!("{command} && covey set {job} task.image={name}"), text),
@@ -53,5 +59,7 @@ mod tests {
             best(PullFailure::NoSource),
             "covey image load FILE --name r.example/app:1 && covey set web task.image=r.example/app:1"
         );
+        let seed = "files.invalid/shop-db/exact/covey-fill-dir-data";
+        assert_eq!(fixes(seed, &PullFailure::NoSource, None).remove(0).command, "covey up");
     }
 }

@@ -296,7 +296,7 @@ pub(crate) async fn pin(
             message: format!("image `{name}` of job {}: {}", job.name, why.message),
             ..why
         };
-        // The only node with a seed may be gone, which must not block changes to the job.
+        // A seed is deleted once it has filled its volume, which must not block changes to the job.
         if folder::is_seed(name)
             && let Some(known) =
                 cx.ledger().jobs.get(&key).and_then(|record| record.images.get(name).cloned())
