@@ -51,6 +51,9 @@ pub struct Source {
     /// The names of the images that the stack builds.
     #[serde(default)]
     pub builds: BTreeSet<String>,
+    /// The keys that `--ignore` has left out.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ignored: BTreeSet<String>,
     /// Set if the stack runs in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folder: Option<NodeFolder>,

@@ -49,7 +49,7 @@ pub const VARIABLES_SUFFIX: &str = ".covey-variables";
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stack {
-    /// Oldest first. Empty if the stack was removed, and its variables are kept for its volumes or its folder.
+    /// Oldest first. Empty if the stack was removed, but has left volumes, a folder or ignored keys.
     pub releases: Vec<Release>,
     /// The definitions that the releases refer to, by their hashes.
     definitions: BTreeMap<String, Definition>,
@@ -58,6 +58,12 @@ pub struct Stack {
     /// The folder in which the stack ran when it was last removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_folder: Option<NodeFolder>,
+    /// The keys that the stack ignored when it was last removed.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    left_ignored: BTreeSet<String>,
+    /// Whether the stack was removed, and nothing but `left_ignored` remains. Any variables are for its next release.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_cleared: bool,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     unknown_fields: UnknownFields,
@@ -209,6 +215,12 @@ impl Stack {
         source.map_or(self.left_folder.as_ref(), |source| source.folder.as_ref())
     }
 
+    /// The keys that the stack leaves out of its Compose files, or left out before it was removed.
+    pub fn ignored(&self) -> &BTreeSet<String> {
+        let source = self.current().and_then(|release| self.source(release));
+        source.map_or(&self.left_ignored, |source| &source.ignored)
+    }
+
     /// Returns `None` if the release lacks the job, or if the job had already shrunk to a summary.
     pub fn definition(&self, release: &Release, job: &str) -> Option<&Definition> {
         self.definitions.get(&release.jobs.get(job)?.definition)
@@ -232,11 +244,13 @@ impl Stack {
         let definitions: usize = self.definitions.values().map(|it| it.document.charged_bytes).sum();
         let sources: usize = self.sources.values().map(|source| source.json.len()).sum();
         let folder = self.left_folder.as_ref().map_or(0, |folder| RECORD_BYTES + folder.path.len() as u64);
-        releases + folder + (definitions + sources) as u64
+        let ignored: u64 = self.left_ignored.iter().map(|key| RECORD_BYTES + key.len() as u64).sum();
+        releases + folder + ignored + (definitions + sources) as u64
     }
 
     /// Adds a release, and forgets the oldest ones. The last release that was done always stays.
     fn push(&mut self, release: Release) {
+        self.is_cleared = false;
         self.releases.push(release);
         if self.releases.len() > MAX_RELEASES {
             let needed = self.last_done().map(|done| done.number);
@@ -380,21 +394,30 @@ impl Ledger {
 
     /// Forgets the releases of the stacks that have no jobs left. Their variables stay for as long as their volumes do,
     /// because the data is useless without the password of its database. A stack that ran in place keeps its folder and its
-    /// variables, because covey never deletes the data in that folder.
+    /// variables, because covey never deletes the data in that folder. The ignored keys always stay.
     pub(crate) fn forget_removed_stacks(&mut self) {
         for (key, stack) in &self.stacks.clone() {
             let latest = stack.latest().into_iter().flat_map(|release| release.jobs.keys());
             let mut known_jobs = latest.map(|name| key.sibling(name));
-            if known_jobs.any(|job| self.jobs.contains_key(&job)) || self.members(key).next().is_some() {
+            if stack.is_cleared
+                || known_jobs.any(|job| self.jobs.contains_key(&job))
+                || self.members(key).next().is_some()
+            {
                 continue;
             }
             let mut volumes = self.volumes.iter().filter(|(volume, _)| volume.job.owner == key.owner);
             let left_folder = stack.folder().cloned();
-            if left_folder.is_none() && !volumes.any(|(_, record)| record.stack.as_ref() == Some(&key.name)) {
-                self.stacks.remove(key);
+            let left_ignored = stack.ignored().clone();
+            let is_cleared =
+                left_folder.is_none() && !volumes.any(|(_, record)| record.stack.as_ref() == Some(&key.name));
+            if is_cleared {
                 self.secrets.remove(&variables_secret(key));
-            } else if !stack.releases.is_empty() {
-                self.stacks.insert(key.clone(), Arc::new(Stack { left_folder, ..Stack::default() }));
+            }
+            if is_cleared && left_ignored.is_empty() {
+                self.stacks.remove(key);
+            } else if is_cleared || !stack.releases.is_empty() {
+                let left = Stack { left_folder, left_ignored, is_cleared, ..Stack::default() };
+                self.stacks.insert(key.clone(), Arc::new(left));
             }
         }
     }

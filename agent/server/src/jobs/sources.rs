@@ -96,7 +96,7 @@ impl ReadHandler for calls::ShowSource {
                 folder: stack.folder().cloned(),
                 asked_node,
                 files: recorded.source_files(),
-                ignored: recorded.ignored.into_iter().collect(),
+                ignored: stack.ignored().iter().cloned().collect(),
                 recreated: recorded.recreated,
                 user: principal.name().to_owned(),
                 other_owners: other_owners(ledger, &principal, &key),

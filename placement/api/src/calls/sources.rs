@@ -22,8 +22,8 @@ use crate::{
     JobName, MAX_JSON_BYTES, Secret,
     access::{Audited, Need, Verb},
     bounds::{
-        Base64, Bounded, Checked, MAX_ARGUMENT, MAX_HASH, MAX_IMAGE, MAX_JOBS, MAX_LABEL, MAX_NAME, MAX_PATH,
-        MAX_USER, MAX_VARIABLES, Texts, check_limit, items,
+        Base64, Bounded, Checked, MAX_ARGUMENT, MAX_HASH, MAX_IMAGE, MAX_JOBS, MAX_LABEL, MAX_LABELS,
+        MAX_NAME, MAX_PATH, MAX_USER, MAX_VARIABLES, Texts, check_limit, items,
     },
     documents::{
         change::SubmittedAll,
@@ -157,13 +157,14 @@ impl Bounded for Box<ReleaseInputs> {
         stack.check("stack", MAX_NAME)?;
         message.check("message", MAX_MESSAGE_BYTES)?;
         commit.check("commit", MAX_HASH)?;
-        if let Some(Source { json, builds, folder }) = source {
+        if let Some(Source { json, builds, ignored, folder }) = source {
             if let Some(folder) = folder {
                 folder.node.check("folder", MAX_LABEL)?;
                 folder.path.check("folder", MAX_PATH)?;
             }
             check_limit("source", json.len(), "bytes", MAX_JSON_BYTES)?;
             builds.check("builds", Texts { count: MAX_JOBS, bytes: MAX_IMAGE })?;
+            ignored.check("ignored", Texts { count: MAX_LABELS, bytes: MAX_LABEL })?;
         }
         variables.check("variables", Texts { count: MAX_STACK_VARIABLES, bytes: MAX_SECRET_BYTES })?;
         replaced_variables

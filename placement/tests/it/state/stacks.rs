@@ -77,7 +77,7 @@ pub(crate) fn secret(name: &str, text: &str) -> NewSecret {
 }
 
 pub(crate) fn source(text: &str, builds: &[&str]) -> Source {
-    Source { json: text.into(), builds: names(builds), folder: None }
+    Source { json: text.into(), builds: names(builds), ..Source::default() }
 }
 
 fn names(names: &[&str]) -> BTreeSet<String> {
@@ -689,6 +689,22 @@ fn a_removed_stack_remembers_its_folder_until_a_release_has_none() {
         shop.apply(Command::Delete { job: key("web") }).unwrap();
         let left = shop.ledger().stacks.get(&stack_key());
         assert_eq!(left.map(|stack| stack.folder()), folder.as_ref().map(Some));
+    }
+}
+
+#[test]
+fn a_removed_stack_remembers_its_ignored_keys_but_not_its_variables() {
+    let mut shop = Shop::new();
+    let variables = variables_secret(&stack_key()).name;
+    for keys in [&["docker.sock"][..], &["runtime"][..], &[][..]] {
+        let source = Some(Source { ignored: names(keys), ..source("{}", &[]) });
+        let release = NewRelease { source, secrets: vec![secret(&variables, "a")], ..NewRelease::default() };
+        shop.release(vec![plain("web", "code:1")], release).unwrap();
+        shop.apply(Command::Stop { job: key("web"), index: None }).unwrap();
+        shop.apply(Command::Delete { job: key("web") }).unwrap();
+        assert_eq!(shop.secret(&variables), None);
+        let left = shop.ledger().stacks.get(&stack_key()).map(|stack| stack.ignored().clone());
+        assert_eq!(left, (!keys.is_empty()).then(|| names(keys)));
     }
 }
 

@@ -306,6 +306,7 @@ impl<'a> Converter<'a> {
             source: Some(Source {
                 json: json!(source).to_string().into(),
                 builds: image_names(stack),
+                ignored: stack.ignored.clone(),
                 folder: self.site.folder.clone(),
             }),
             variables,
