@@ -200,10 +200,8 @@ impl Call {
         match (self.kind.unwrap_or(Operands::Plain), self.operands.as_slice()) {
             // `covey rm STACK` would also remove what is running.
             (Operands::Targets, []) if self.verb == "rm" && !self.has("--force") && !self.has("--help") => {
-                return Err(Untranslatable::Refused(
-                    "rm".into(),
-                    "name services, or use `covey compose down`",
-                ));
+                words.push("--ended".to_owned());
+                words.extend(self.files.iter().cloned());
             }
             (Operands::Targets, []) => words.extend(self.files.iter().cloned()),
             (Operands::Targets, services) => words.extend(services.iter().map(|service| task(service))),
@@ -326,6 +324,7 @@ mod tests {
             ("run --rm web ls -l", "run --rm web --arg=ls --arg=-l"),
             ("-f a.yml down -v --remove-orphans -t 5", "rm --force --volumes a.yml"),
             ("rm -fsv db", "rm --force db"),
+            ("-f a.yml rm -f", "rm --ended a.yml"),
             ("-f a.yml config -q", "up --only=check --file=a.yml"),
             ("cp my_db:/a .", "task cp my-db:/a ."),
             ("scale web=3", "up --wait --no-deps --scale=web=3 web"),

@@ -39,6 +39,7 @@ use self::{
 use crate::{
     args::jobs::run::OnChanges,
     args::jobs::stack::ComposeOptions,
+    args::jobs::up::Pull,
     document,
     failure::Failure,
     jobfile::{self, DocumentOverride, JobFile, JobFileError, readable::Readable},
@@ -199,6 +200,9 @@ pub(crate) async fn read(
             check_names(&draft, &jobs)?;
             if purpose == Purpose::Run {
                 converter.site.check(&draft, owner, request.options.yes, session).await?;
+            }
+            if request.options.selection.pull == Some(Pull::Never) {
+                services::check_images_are_in_cell(&draft, &facts, session).await?;
             }
             disk.match_architecture(session).await?;
             if draft.has_node_paths() {

@@ -320,6 +320,18 @@ fn an_install_script_names_services_and_deploys_only_those() {
     assert!(compose(&["ps", "-q", "my_db"]).contains("shop-my-db"));
     let said = compose(&["up", "-d"]);
     assert!(said.contains("shop-web v2 is unchanged") && said.contains("changed shop-my-db"), "{said}");
+
+    compose(&["up", "-d", "--pull", "never"]);
+    assert!(!compose(&["rm", "-f"]).contains("is removed"));
+    compose(&["stop", "web"]);
+    let said = compose(&["rm", "-f"]);
+    assert!(said.contains("shop-web is removed") && !said.contains("shop-my-db"), "{said}");
+    compose(&["down"]);
+    let said = text(&node.covey(&["down", &file]));
+    assert!(said.contains("cannot remove the jobs of"), "{said}");
+    write(node.dir.path(), "shop/compose.yaml", "services: { web: { image: 'absent:1' } }");
+    let said = text(&node.covey(&["up", "--pull", "never", &file]));
+    assert!(said.contains("does not have the image absent:1"), "{said}");
 }
 
 #[testing::needs(root, tools)]

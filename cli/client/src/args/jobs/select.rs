@@ -4,7 +4,7 @@ use api::selector::Selector;
 use clap::Args;
 
 use super::{
-    targets::{Targets, required},
+    targets::{Name, Targets, required},
     wait_options::WaitOptions,
 };
 use crate::args::number;
@@ -51,8 +51,22 @@ pub(crate) struct Rm {
     /// Stop jobs that are still active
     #[arg(long, short)]
     pub(crate) force: bool,
+    /// Leave the active jobs of a stack alone. This implements `covey compose rm`
+    #[arg(long, hide = true)]
+    pub(crate) ended: bool,
     #[command(flatten)]
     pub(crate) wait: WaitOptions,
+}
+
+impl Rm {
+    /// Completes "cannot …" in error messages. It must not sound as if covey tried to delete a file.
+    pub(crate) fn action(&self) -> String {
+        match self.targets.names.first() {
+            _ if self.targets.is_empty() => "remove jobs".into(),
+            Some(Name::File(_)) => format!("remove the jobs of {}", self.targets),
+            _ => format!("remove {}", self.targets),
+        }
+    }
 }
 
 /// Restart jobs, tasks or stacks

@@ -105,6 +105,7 @@ impl FromStr for ServiceCount {
 pub(crate) enum Pull {
     Always,
     Missing,
+    Never,
     #[value(hide = true)]
     Policy,
 }

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, path::PathBuf, sync::OnceLock};
 
+use api::calls;
 use compose::{Facts, Job, Outline, Stack};
+use jobtext::stack::error_at;
+use oci_image::reference::Reference;
 use serde_json::json;
 
 use super::{
@@ -47,7 +50,7 @@ pub(super) fn select(stack: &mut Stack, selection: &Selection) -> Vec<Job> {
             Some(Pull::Always) => {
                 job.pulls = !built.contains(&job.image) && !job.image.starts_with("file://")
             }
-            Some(Pull::Missing) => job.pulls = false,
+            Some(Pull::Missing | Pull::Never) => job.pulls = false,
             Some(Pull::Policy) | None => {}
         }
     }
@@ -73,6 +76,35 @@ pub(super) fn select(stack: &mut Stack, selection: &Selection) -> Vec<Job> {
     stack.predecessors.retain(|old| wanted.contains(&old.successor));
     stack.jobs = selected;
     others
+}
+
+/// Implements `--pull never`: fails if a tag could only come from a registry.
+pub(super) async fn check_images_are_in_cell(
+    stack: &Stack,
+    facts: &Facts,
+    session: &Session,
+) -> Result<(), Failure> {
+    let stored = session.read(calls::ListImages {}).await?.items;
+    let built = image_names(stack);
+    for job in &stack.jobs {
+        let is_deployed = facts.deployed_tasks.values().any(|task| task["image"] == job.image.as_str());
+        let Ok(wanted) = job.image.parse::<Reference>() else { continue };
+        if is_deployed || built.contains(&job.image) || wanted.digest().is_some() {
+            continue;
+        }
+        if !stored.iter().any(|image| is_name_of(&image.reference, &wanted)) {
+            let message = format!("the cell does not have the image {}, and --pull is never", job.image);
+            let hint = "fetch it with `covey image pull` or `covey image load`, or leave out --pull";
+            return Err(error_at(job.place_of_image(), message, Some(hint.to_owned())).into());
+        }
+    }
+    Ok(())
+}
+
+/// Whether a name in the cell stands for `wanted`. A user's own image has a prefix, and `__` before a registry's port.
+fn is_name_of(stored: &str, wanted: &Reference) -> bool {
+    let name = stored.split_once(".user.invalid/").map_or(stored, |(_, name)| name);
+    name.replace(':', "__") == wanted.to_string().replace(':', "__")
 }
 
 /// Runs one step of a deployment, and submits no job.
@@ -106,4 +138,18 @@ pub(crate) async fn run_step(step: Step, request: &Request<'_>, session: &Sessio
         return session.out.print_json(&json!({"items": items}));
     }
     items.iter().try_for_each(|item| session.out.print_text(&printable(item)))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn an_image_is_found_under_a_users_prefix_but_not_in_another_registry() {
+        let is_found = |stored: &str, wanted: &str| is_name_of(stored, &wanted.parse().unwrap());
+        assert!(is_found("redis:latest", "docker.io/library/redis"));
+        assert!(is_found("ann.user.invalid/hub__5000/app:1", "hub:5000/app:1"));
+        assert!(!is_found("ghcr.io/ann/app:1", "app:1"));
+    }
 }

@@ -40,6 +40,11 @@ pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
         return stack::remove_leftover_volumes(&stack, args.data, session).await;
     }
     let mut resolved = resolve_among(&args.targets, &jobs, session).await?;
+    if args.ended && !resolved.items.iter().all(Item::has_ended) {
+        // The active jobs still need the stack's secrets.
+        resolved.stacks.clear();
+        resolved.narrow("has ended", Item::has_ended)?;
+    }
     if !args.force {
         spare_active_jobs(&mut resolved, &args, &jobs)?;
     }
