@@ -305,7 +305,12 @@ impl Service<'_> {
 
     /// Mounts an anonymous volume, which is private to each task.
     fn anonymous(&mut self, mount: &Mount<'_>, shown: &str) -> Result {
-        let name = self.volume(mount, &format!("{}{}", self.name, mount.target), shown, json!({}))?;
+        let mut text = format!("{}{}", self.name, mount.target);
+        let mut known = self.job.document["task"]["volumes"].as_array().into_iter().flatten();
+        if known.any(|other| other["name"] == volume_name(&text)) {
+            text = distinct_volume_name(&text);
+        }
+        let name = self.volume(mount, &text, shown, json!({}))?;
         self.volumes.remove(&name);
         Ok(())
     }
@@ -442,6 +447,49 @@ impl Service<'_> {
         self.volume(mount, &data.volume, name, keys).map(drop)
     }
 
+    /// Returns the name of the volume for a writable folder, which is one of `written`. The name gets a hash if an earlier
+    /// folder or a named volume would have it too, and keeps that hash for as long as the volume exists.
+    fn folder_volume_name(
+        &self,
+        mount: &Mount<'_>,
+        path: &Path,
+        written: &[PathBuf],
+        project: &Project<'_>,
+    ) -> Result<String> {
+        let source = mount.source.unwrap_or_default();
+        let base = project.top.at.resolve(".");
+        let relative =
+            |path: &Path| path.strip_prefix(&base).unwrap_or(path).display().to_string().replace('\\', "/");
+        let name_of = |path: &Path| volume_name(&format!("dir-{}", relative(path).replace("..", "up")));
+        let name = name_of(path);
+        let collision = format!("{source} and another mount would be the same volume, {name}");
+        // `./data` and `$PWD/data` may be one directory, whose data must not be split.
+        if written.iter().any(|other| other != path && relative(other) == relative(path)) {
+            return mount.at.refuse(collision, "write both paths relative to the Compose file");
+        }
+        let distinct = distinct_volume_name(&format!("dir/{}", relative(path)));
+        if project.held_volumes().any(|held| held.name == distinct) {
+            return Ok(distinct);
+        }
+        let is_named = |all: &Node| {
+            all.entries()
+                .is_ok_and(|mut all| all.any(|(key, other)| DataName::of(key, other, project).volume == name))
+        };
+        let mut earlier = written.iter().take_while(|other| *other != path);
+        if !earlier.any(|other| name_of(other) == name) && !project.top.get("volumes").is_some_and(is_named) {
+            return Ok(name);
+        }
+        let deployed =
+            project.facts.deployed_tasks.get(&self.job.name).and_then(|task| task["volumes"].as_array());
+        let is_this_mount =
+            |volume: &Value| volume["name"] == name.as_str() && volume["path"] == mount.target;
+        if deployed.is_some_and(|volumes| volumes.iter().any(is_this_mount)) {
+            let hint = "the other mount would take over this one's data; rename it, or move it further down in the file";
+            return mount.at.refuse(collision, hint);
+        }
+        Ok(distinct)
+    }
+
     /// Mounts an absolute path from the node.
     fn mount_host_path(&mut self, mount: &Mount<'_>, path: &str, project: &mut Project<'_>) -> Result {
         let home = || project.variables.get("HOME").map_or("/root", String::as_str);
@@ -529,24 +577,7 @@ impl Service<'_> {
             self.remark(at, format!("{source} is sent again with each `covey run`{read_only}"));
             return Ok(());
         }
-        let base = project.top.at.resolve(".");
-        let name_of = |path: &Path| {
-            let relative = path.strip_prefix(&base).unwrap_or(path).display().to_string();
-            volume_name(&format!("dir-{}", relative.replace("..", "up")))
-        };
-        let name = name_of(path);
-        let is_named = |all: &Node| {
-            all.entries()
-                .is_ok_and(|mut all| all.any(|(key, other)| DataName::of(key, other, project).volume == name))
-        };
-        if written.iter().any(|other| other != path && name_of(other) == name)
-            || project.top.get("volumes").is_some_and(is_named)
-        {
-            let error = at.says(format!("{source} and another mount would be the same volume, {name}"));
-            let hint = "if both mean the same directory, write its path the same way in both; otherwise rename one, \
-                        because only ASCII letters and digits tell volumes apart";
-            return Err(error.hint(hint));
-        }
+        let name = self.folder_volume_name(mount, path, &written, project)?;
         let is_seeded = self.volumes.contains(&name);
         let name =
             self.volume(mount, &name, &format!("{source}, filled once,"), json!({"of_stack": true}))?;

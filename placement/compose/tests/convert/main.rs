@@ -285,10 +285,6 @@ fn bad_input_is_refused_with_its_line() {
         ("just text".into(), "not a Compose file"),
         (two("depends_on: [c]", "depends_on: [a_b]"), ":3: `depends_on` has a cycle: a_b → c → a_b"),
         (two("extends: c", "extends: {service: a_b}"), ":3: `extends` has a cycle: a_b → c → a_b"),
-        (
-            two("volumes: ['./a/b:/x']", "volumes: ['./a-b:/x']"),
-            ":2: ./a/b and another mount would be the same",
-        ),
         (two("ports: ['80:1']", "ports: ['80:2']"), ":3: the port 80 is published by `a_b`"),
         (
             two("", "") + "  a-b: { image: i }\n",

@@ -142,3 +142,24 @@ fn two_stacks_cannot_require_different_nodes_for_one_path() {
     // The first stack can still be run again after the second one has opted out.
     convert(&[&requires("node=h1")], &existing(&opted_out, Some("h2"))).unwrap();
 }
+
+#[test]
+fn folders_with_similar_names_get_separate_volumes_and_keep_them() {
+    let first = "volumes: ['./a/b:/x']";
+    let second = "volumes: ['./a-b:/x']";
+    let volume_of = |stack: &Stack, name: &str| {
+        job(stack, name)["task"]["volumes"][0]["name"].as_str().unwrap().to_owned()
+    };
+    let both = convert(&[first, second], &Facts::default()).unwrap();
+    let distinct = volume_of(&both, "shop-b");
+    assert_eq!(volume_of(&both, "shop-a"), "dir-a-b");
+    assert!(distinct.starts_with("dir-a-b-"), "{distinct}");
+
+    let held = Facts { volumes: vec![crate::held_volume("shop-a", &distinct)], ..Facts::default() };
+    assert_eq!(volume_of(&convert(&[second], &held).unwrap(), "shop-a"), distinct);
+
+    let task = json!({"volumes": [{"name": "dir-a-b", "path": "/x"}]});
+    let deployed = Facts { deployed_tasks: [("shop-b".to_owned(), task)].into(), ..Facts::default() };
+    let error = convert(&[first, second], &deployed).unwrap_err().report;
+    assert!(error.contains("./a-b and another mount would be the same volume"), "{error}");
+}

@@ -17,7 +17,9 @@ fn a_volume_may_have_two_paths_but_two_volumes_never_become_one() {
     let at = |path: &str| json!({"name": "v", "path": path, "of_stack": true});
     assert_eq!(mounts("'v:/a', 'v:/b'", "{}").unwrap(), json!([at("/a"), at("/b")]));
     assert_eq!(mounts("'/srv:/a/', 'v:/a'", "{}").unwrap(), json!([at("/a")]));
-    assert!(mounts("/x/y, /x-y", "{}").unwrap_err().report.contains("would be the same volume"));
+    let anonymous = mounts("/x/y, /x-y", "{}").unwrap();
+    assert_eq!(anonymous[0]["name"], "a-x-y");
+    assert!(anonymous[1]["name"].as_str().unwrap().starts_with("a-x-y-"), "{anonymous}");
 }
 
 #[test]
