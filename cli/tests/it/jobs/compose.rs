@@ -390,3 +390,28 @@ fn a_tag_that_has_moved_is_followed_if_the_policy_is_always() {
     let said = covey("run", "always");
     assert!(!said.starts_with("Some(0)") && said.contains("cannot pull the image"), "{said}");
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn up_warns_about_an_image_with_high_owners() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let root = node.dir.path().join("root");
+    std::os::unix::fs::chown(write(&root, "owned", ""), Some(100_000), None).unwrap();
+    fs::copy("/bin/busybox", root.join("busybox")).unwrap();
+    fs::set_permissions(&root, Permissions::from_mode(0o755)).unwrap();
+    let archive = node.dir.path().join("high.tar");
+    oci_image::pack::pack_with(
+        oci_image::pack::Attributes::Exact,
+        &root,
+        "/app",
+        oci_image::processor::ARCHITECTURE,
+        &File::create(&archive).unwrap(),
+    )
+    .unwrap();
+    let loaded = node.covey(&["image", "load", archive.to_str().unwrap(), "--name", "high:1"]);
+    assert!(loaded.status.success(), "{}", text(&loaded));
+    let service = "{ image: 'high:1', entrypoint: /app/busybox sleep 1000, network_mode: none }";
+    let file = write(node.dir.path(), "shop/compose.yaml", &format!("services: {{ web: {service} }}"));
+    let said = text(&node.covey(&["up", "--wait", "--timeout", "1m", &file]));
+    assert!(said.contains("warning: shop-web: its image") && said.contains("userns_mode"), "{said}");
+}

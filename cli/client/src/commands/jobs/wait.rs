@@ -22,6 +22,7 @@ use model::{
         Job, Kind, document::hide_env, domain::Route, eligibility::PROXY_CONFIGURATION,
         quantity::format_duration,
     },
+    task::State,
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -95,6 +96,7 @@ pub(super) async fn settle(
 ) -> Result<Value, Failure> {
     let Settled { mut document, how } = follow(&target, timeout, session).await?;
     hide_env(&mut document);
+    print_remarks(&target.job, &document::read(&document)?);
     if !session.out.is_json() {
         session.out.print(&document, |_: &Value| format!("{} is settled: {how}", target.job))?;
     }
@@ -147,6 +149,15 @@ async fn follow(
             Ok(Settled { document, how })
         }
         last => Err(unsettled(target, last, late, session).await),
+    }
+}
+
+/// Prints what the nodes have to say about running tasks, such as that an image has files which they cannot use.
+fn print_remarks(name: &JobName, details: &JobDetails) {
+    let running = details.tasks.iter().filter(|task| task.state.is(State::Running));
+    let remarks: BTreeSet<&str> = running.filter_map(|task| task.reason.as_deref()).collect();
+    for remark in remarks.into_iter().filter(|remark| !remark.is_empty()) {
+        say!("warning: {name}: {}", printable(remark));
     }
 }
 
