@@ -9,7 +9,7 @@
 pub mod mirrors;
 mod renames;
 pub mod replicas;
-pub mod seeds;
+pub(crate) mod seeds;
 
 use std::{collections::BTreeSet, sync::Arc};
 
