@@ -83,7 +83,7 @@ impl Watched {
             start.spec.gang.map(|_| Instant::now() + Duration::from_secs(60 * GANG_PREPARE_MINUTES));
         let mut steps = Steps { deadline, called_off };
         // After a failure the images are released before the run is removed. Its record still protects them.
-        let _held = steps.run("image", Box::pin(self.have_images(&start))).await?;
+        let images = steps.run("image", Box::pin(self.have_images(&start))).await?;
         let shares = steps.run("NFS volumes", Box::pin(self.have_shares(&start))).await?;
         let servers = nfs::servers(&shares);
         steps.run("volumes", Box::pin(self.have_volumes(&start))).await?;
@@ -125,6 +125,8 @@ impl Watched {
             Announcement::Started(state) => state,
             Announcement::Failed(failure) => return Err(shim_failure(failure)),
         };
+        // From now on, the run's record protects its images, except for a seed that has filled its volume.
+        drop(images);
         // Opened before the start is reported, so that the shim's end is not missed. A shim that has
         // already ended needs no pidfd.
         let shim = state.shim.open_pidfd();

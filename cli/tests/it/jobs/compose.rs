@@ -80,6 +80,13 @@ fn a_user_sends_what_he_builds_and_large_files() {
         assert_eq!(said.matches("sending the image").count(), images, "{said}");
         assert_eq!(shell("/busybox cat /srv/html/link"), version);
         shell("echo >> /data/large && ! echo >> /srv/html/index && ! echo >> /dump.sql");
+
+        // The upload of `./data` is deleted while its first task still runs, and the following updates work without it.
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while done(ann.command(&["image", "ls", "--json"])).contains("covey-fill-") {
+            assert!(Instant::now() < deadline, "the seed is still there");
+            sleep(Duration::from_millis(500));
+        }
     }
     assert_eq!(
         shell("/busybox stat -c %s /srv/html/img/large /dump.sql /data/large"),
@@ -90,14 +97,6 @@ fn a_user_sends_what_he_builds_and_large_files() {
     // The image's name is private to its owner.
     let other = node.run("name = 'other'\n[task]\nimage = 'shop-web:latest'\ncommand = ['/busybox']");
     assert!(text(&other).contains("no node has an image named shop-web:latest"), "{other:?}");
-
-    // The upload of `./data` is deleted, and the following updates work without it.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while done(ann.command(&["image", "ls", "--json"])).contains("covey-fill-") {
-        assert!(Instant::now() < deadline, "the seed is still there");
-        sleep(Duration::from_millis(500));
-    }
-    assert_eq!(shell("/busybox stat -c %s /data/large"), "1048578");
 
     fs::set_permissions(write(&dir, "html/.env", "password"), Permissions::from_mode(0o600)).unwrap();
     run();

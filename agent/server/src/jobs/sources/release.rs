@@ -89,7 +89,7 @@ pub(super) async fn change(
         draft.inputs.commit = None;
     }
 
-    let facts = draft.volume_facts().await?;
+    let facts = volume_facts(&draft.cx, &draft.ledger, &draft.key).await?;
     // If the old inputs are not valid, every build and secret counts as changed.
     let old = convert(&old_source, &old_variables, &facts).await.unwrap_or_default();
     let new = draft.convert(&source, facts).await?;
@@ -147,7 +147,7 @@ pub(super) async fn roll_back(
         definitions.map(|definition| JobDocument::from(definition.document.value())).collect()
     } else {
         draft.notes.push(format!("no rollback undoes `covey env`, so these stay as they are: {replaced}"));
-        let facts = draft.volume_facts().await?;
+        let facts = volume_facts(&draft.cx, &draft.ledger, &draft.key).await?;
         let source = draft.recorded()?;
         let converted = draft.convert(&source, facts).await?;
         draft.complete(&converted).await?
@@ -163,6 +163,22 @@ pub(super) async fn roll_back(
         }
     }
     draft.submit(documents).await
+}
+
+/// Returns what the converter needs to know about the stack's volumes and present tasks.
+pub(super) async fn volume_facts(
+    cx: &Context<'_>,
+    ledger: &Ledger,
+    key: &StackKey,
+) -> Result<Facts, Refusal> {
+    let volumes = gather::read(cx, calls::ListVolumes {}).await?.decode()?.items;
+    let mut deployed_tasks = BTreeMap::new();
+    for (job, record) in ledger.jobs_of(&key.owner) {
+        if record.stored().stack() == Some(key.name.as_str()) {
+            deployed_tasks.insert(job.name.clone(), record.document["task"].clone());
+        }
+    }
+    Ok(Facts { deployed_tasks, volumes: held_volumes(volumes, &key.owner), ..Facts::default() })
 }
 
 pub(super) async fn convert(
@@ -286,18 +302,6 @@ impl<'a> Draft<'a> {
             needs_client(format!("the cell cannot convert the Compose files of {}: {why}", self.key))
         })
     }
-
-    async fn volume_facts(&self) -> Result<Facts, Refusal> {
-        let volumes = gather::read(&self.cx, calls::ListVolumes {}).await?.decode()?.items;
-        let mut deployed_tasks = BTreeMap::new();
-        for (job, record) in self.ledger.jobs_of(&self.key.owner) {
-            if record.stored().stack() == Some(self.key.name.as_str()) {
-                deployed_tasks.insert(job.name.clone(), record.document["task"].clone());
-            }
-        }
-        Ok(Facts { deployed_tasks, volumes: held_volumes(volumes, &self.key.owner), ..Facts::default() })
-    }
-
     /// Converts the source twice: first to learn which images it needs, and then with what those images declare.
     async fn convert(&mut self, source: &Recorded, mut facts: Facts) -> Result<compose::Stack, Refusal> {
         let outline = convert(source, &self.inputs.variables, &facts).await?;

@@ -1,14 +1,13 @@
 //! Finds the Compose service that a job came from, so that an explanation can use the words of the user's file.
 
 use api::calls;
-use compose::Facts;
 use jobtext::words::{has_job_words, reword_status};
 use ledger::stacks::Release;
 use model::ids::JobKey;
 
 use super::{
     check_access, decode,
-    release::{convert, full_name},
+    release::{convert, full_name, volume_facts},
 };
 use crate::request::{context::Context, gather};
 
@@ -26,7 +25,9 @@ pub(crate) async fn service_of(cx: &Context<'_>, job: &JobKey, version: Option<u
     let recorded = decode(stack.source(release)?).ok()?;
     let call = calls::ListVariables { stack: full_name(&key), release: Some(release.number), show_env: true };
     let variables = gather::read(cx, call).await.ok()?.decode().ok()?.into_values();
-    let converted = convert(&recorded, &variables, &Facts::default()).await.ok()?;
+    // The source lacks a folder that has filled its volume already.
+    let facts = volume_facts(cx, &ledger, &key).await.ok()?;
+    let converted = convert(&recorded, &variables, &facts).await.ok()?;
     let mut service = converted.jobs.into_iter().find(|it| it.name == job.name)?;
     for edit in release.edits.iter().chain(&recorded.overrides) {
         if edit.job == job.name {
