@@ -43,7 +43,7 @@ use self::{apply::write, block_io::BLKIO, other_nodes::pids_below};
 
 pub use devices::{Device, DeviceAccess};
 
-pub use block_io::{Disk, IoLimits};
+pub use block_io::{Disk, DiskTotals, IoLimits, ProcessIo};
 pub use memory_monitor::{MemoryMonitor, MemorySample};
 pub use memory_protection::MemoryProtection;
 pub use oom::{KernelLog, OutOfMemory};

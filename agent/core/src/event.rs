@@ -246,6 +246,8 @@ pub enum RunEvent {
     OomKills { count: u64, cause: Cause },
     /// The agent is briefly pausing the container because it exceeds the limit named in the text.
     Throttled(String),
+    /// The container's disk I/O is slowed for the production task with this name. `None` means that it no longer is.
+    SlowedFor(Option<String>),
     /// Storage that the container uses does not respond, as the text explains. `None` means that it responds again.
     Stalled(Option<String>),
     /// All `post_start` hooks have succeeded.

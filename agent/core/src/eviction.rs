@@ -4,6 +4,7 @@
 pub mod cpu_throttle;
 pub mod disk_pressure;
 pub mod disk_victims;
+pub mod io_throttle;
 pub mod log_retention;
 pub mod memory_pressure;
 pub mod oom_score;

@@ -3,9 +3,10 @@
 //!
 //! There are three evictors: `memory`, `disk`, and `signals` for the health metrics that production tasks
 //! report. Each reads the machine's state and the latest `Snapshot` of the tasks, consults its policy, and
-//! sends `Event::Evict` to the node's core.
+//! sends `Event::Evict` to the node's core. `io` evicts nothing: it slows the tasks that keep production from the disk.
 
 pub mod disk;
+pub mod io;
 pub mod memory;
 pub mod signals;
 

@@ -6,6 +6,7 @@ use agent_core::network::services::LocalServices;
 use agent_member::handles::Handles;
 use host::supervision::Supervisor;
 use model::resources::Resources;
+use oci::cgroup::Disk;
 use tokio::sync::watch;
 
 use crate::{
@@ -143,6 +144,11 @@ fn start_evictors(
         journal: journal.clone(),
     };
     supervisor.spawn("signals", signals.run());
+    let disk = Disk::containing(&containers.bundles).filter(|_| containers.tree.enforces("io"));
+    supervisor.spawn(
+        "disk throttle",
+        eviction::io::run(containers.tree.clone(), disk, tasks.clone(), node.clone(), journal.clone()),
+    );
     supervisor.spawn("gates", gates::run(tasks.clone(), containers.addresses(), node.clone()));
     supervisor.spawn("write limits", measure::write_throttle::run(containers.clone(), node.clone()));
 }

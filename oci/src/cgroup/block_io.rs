@@ -1,4 +1,4 @@
-//! Block IO limits of a run, for one disk.
+//! Block IO limits of a run, for one disk, and the counters of runs and disks.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -7,7 +7,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::apply::{or_max, write};
-use super::{Error, Hierarchy, Placement};
+use super::{Error, Hierarchy, Placement, field, read_record};
 
 /// The v1 controller.
 pub(super) const BLKIO: &str = "blkio";
@@ -41,7 +41,44 @@ pub struct Disk {
     pub minor: u32,
 }
 
+/// What a disk has read and written since the boot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskTotals {
+    /// The bytes in both directions.
+    pub bytes: u64,
+    /// The completed reads and writes.
+    pub operations: u64,
+}
+
+/// The bytes that processes have read from disks and written to them. The kernel adds those of a process that has ended to
+/// its parent's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProcessIo {
+    /// Does not count what was found in the page cache.
+    pub read: u64,
+    /// Counts what is still in the page cache, but not data that was removed before it reached the disk.
+    pub written: u64,
+}
+
+impl ProcessIo {
+    /// The bytes in both directions.
+    pub fn total(self) -> u64 {
+        self.read + self.written
+    }
+}
+
 impl Disk {
+    /// Reads the disk's counters (`Documentation/block/stat.rst` in the kernel). They are 0 if the disk is gone.
+    pub fn totals(self) -> DiskTotals {
+        const SECTOR_BYTES: u64 = 512;
+        let text = read_record(Path::new(&format!("/sys/dev/block/{self}/stat"))).unwrap_or_default();
+        let numbers: Vec<u64> = text.split_whitespace().filter_map(|number| number.parse().ok()).collect();
+        let [reads, _, read_sectors, _, writes, _, written_sectors, ..] = numbers[..] else {
+            return DiskTotals::default();
+        };
+        DiskTotals { bytes: (read_sectors + written_sectors) * SECTOR_BYTES, operations: reads + writes }
+    }
+
     /// The disk that holds `path`, if there is one. For a partition it is the whole disk: the kernel has no limits
     /// for partitions.
     pub fn containing(path: &Path) -> Option<Disk> {
@@ -74,6 +111,18 @@ fn mount_source(mountinfo: &str, path: &Path) -> Option<String> {
 }
 
 impl Placement {
+    /// Sums the counters of the run's processes. Unlike those of cgroup v1, they include buffered writes.
+    pub fn process_io(&self) -> ProcessIo {
+        let mut sum = ProcessIo::default();
+        for pid in self.processes() {
+            let text = read_record(Path::new(&format!("/proc/{pid}/io"))).unwrap_or_default();
+            let number = |key| field(&text, key).unwrap_or(0);
+            sum.read += number("read_bytes:");
+            sum.written += number("write_bytes:").saturating_sub(number("cancelled_write_bytes:"));
+        }
+        sum
+    }
+
     /// Set the limits. Writes nothing for a run without a disk, which never had limits.
     pub(super) fn limit_io(&self, io: &IoLimits) -> Result<(), Error> {
         let Some(disk) = io.disk else { return Ok(()) };

@@ -46,6 +46,13 @@ impl Tree {
         let read = Counters::read(|hierarchy| Some(band.dir(&self.hierarchy_tree(hierarchy)?)));
         Counters { throttled_us: None, ..read }
     }
+
+    /// The total time for which the bands that are not preemptible have waited for IO, in microseconds. It is 0 without PSI.
+    pub fn production_io_wait_us(&self) -> u64 {
+        let Some(tree) = self.hierarchy_tree(UNIFIED) else { return 0 };
+        let bands = Band::ALL.into_iter().filter(|band| band.is_prod());
+        bands.filter_map(|band| stalled(&band.dir(&tree), "io")).sum()
+    }
 }
 
 /// The total in a PSI file, in microseconds.

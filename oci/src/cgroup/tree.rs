@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use super::block_io::BLKIO;
 use super::hierarchies::{HierarchyMount, own_hierarchies};
 use super::{
-    Band, DEVICES, Error, Limits, PREEMPTIBLE, Placement, UNIFIED, apply, create, devices, group, join,
-    memory_protection, parent, read_keyed, read_number, remove_tree, weights,
+    Band, DEVICES, Error, IoLimits, Limits, PREEMPTIBLE, Placement, UNIFIED, apply, create, devices, group,
+    join, memory_protection, parent, read_keyed, read_number, remove_tree, weights,
 };
 
 /// The controllers that limits need, and the name of that limit for messages.
@@ -51,7 +51,7 @@ pub struct Capacity {
 #[derive(Clone, Debug)]
 pub struct Tree {
     pub(super) trees: BTreeMap<String, PathBuf>,
-    /// v1's block IO controller: used only for runs with IO limits, unless a disk supports weights.
+    /// v1's block IO controller: used only for preemptible runs and runs with IO limits, unless a disk supports weights.
     pub(super) blkio: Option<PathBuf>,
     weighs_all_runs: bool,
     pub(super) roots: BTreeMap<String, HierarchyMount>,
@@ -168,9 +168,16 @@ impl Tree {
         placement
     }
 
-    /// Adds the separate v1 block IO cgroup to a placement if the run needs it for limits or weights.
+    /// Adds the separate v1 block IO cgroup to a placement if the run needs it for limits or weights. A preemptible
+    /// run always does, because the node may slow it at any time.
     pub fn with_io(&self, placement: Placement, limits: &Limits) -> Placement {
-        if limits.io.is_unlimited() && !self.weighs_all_runs { placement } else { self.with_blkio(placement) }
+        let is_needed = !placement.band.is_prod() || !limits.io.is_unlimited() || self.weighs_all_runs;
+        if is_needed { self.with_blkio(placement) } else { placement }
+    }
+
+    /// Changes the block IO limits of a run. On v1 this fails unless [`Tree::with_io`] has given the run a cgroup for them.
+    pub fn limit_io(&self, band: Band, run: &str, limits: &IoLimits) -> Result<(), Error> {
+        self.with_blkio(self.placement(band, run)).limit_io(limits)
     }
 
     fn with_blkio(&self, mut placement: Placement) -> Placement {

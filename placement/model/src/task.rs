@@ -346,6 +346,8 @@ pub struct Report {
     /// A human-readable reason for the state.
     #[serialize_always]
     pub reason: Option<String>,
+    /// The production task, as `OWNER/JOB/INDEX`, for which the node slows this task's disk I/O.
+    pub slowed_for: Option<String>,
     /// The failure that `reason` describes, if it is of a known kind.
     pub symptom: Option<Box<Symptom>>,
     #[serialize_always]

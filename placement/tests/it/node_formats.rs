@@ -55,6 +55,7 @@ fn what_a_node_is_given_and_reports() {
         healthy: Some(true),
         ready: true,
         settling_ms: None,
+        slowed_for: None,
         since_ms: 1_700_000_000_000,
         reason: None,
         exit: None,

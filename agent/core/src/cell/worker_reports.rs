@@ -92,6 +92,7 @@ impl Belief {
                 address.take_if(|address| !self.member.network.blocks.contains(*address));
             }
             report.reason = report.reason.take().map(|text| truncate(text, MAX_TEXT_BYTES));
+            report.slowed_for = report.slowed_for.take().map(|name| truncate(name, MAX_TEXT_BYTES));
             let of_successor = report.successor.as_mut().and_then(|next| next.symptom.as_deref_mut());
             report.symptom.as_deref_mut().into_iter().chain(of_successor).for_each(sanitize_symptom);
         }

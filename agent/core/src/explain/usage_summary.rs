@@ -155,6 +155,7 @@ impl Seen {
             index,
             band: all.last().map(|task| task.band.into()),
             state: all.last().map(|task| task.state.with_sleep(task.sleep).into()),
+            slowed_for: all.last().and_then(|task| task.slowed_for.clone()),
             node: Some(node.clone()),
             automatic: automatic_names(all.iter().map(|task| task.sizing.automatic)),
             share: Share { limit: all.last().map(|task| task.limit()).unwrap_or_default(), ..share(all) },

@@ -22,6 +22,7 @@ use super::{
     NodeCore,
     task::{Task, WaitsFor},
 };
+use crate::eviction::io_throttle::DiskUser;
 use crate::{
     event::{Action, RunId, about_task, of_cell, of_node},
     eviction::snapshot::RunningContainer,
@@ -122,6 +123,16 @@ impl NodeCore {
             })
         };
         self.tasks.values().filter_map(of).collect()
+    }
+
+    /// Running containers that are not being stopped.
+    pub fn disk_users(&self) -> Vec<DiskUser> {
+        let user = |task: &Task| {
+            let spec = &task.record.spec;
+            let (run, _) = task.running_container().filter(|_| task.goal == super::task::Goal::Run)?;
+            Some(DiskUser { run, band: spec.band, name: task.name(), limit: spec.container.io })
+        };
+        self.tasks.values().filter_map(user).collect()
     }
 
     /// Running containers that have a block IO limit and are not being stopped.
@@ -270,10 +281,13 @@ impl Task {
             let names: Vec<&str> = self.hook_names().collect();
             format!("running post_start hooks: {}", names.join(", "))
         });
-        let reason = match (record.reason.clone(), hooks) {
-            (Some(reason), Some(hooks)) => Some(format!("{reason}; {hooks}")),
-            (reason, hooks) => reason.or(hooks),
-        };
+        let slowed_for =
+            self.running_container().and(self.run.as_ref()).and_then(|run| run.slowed_for.clone());
+        let slowed = slowed_for
+            .as_ref()
+            .map(|other| format!("its disk I/O is slowed, because {other} waits for the disk"));
+        let remarks: Vec<String> = [record.reason.clone(), hooks, slowed].into_iter().flatten().collect();
+        let reason = (!remarks.is_empty()).then(|| remarks.join("; "));
         let symptom = record.symptom.clone().filter(|_| self.write_error.is_none() && stalled.is_none());
         let is_settling =
             self.state == State::Running && (self.settles_at().is_some() || self.awaits_hooks());
@@ -302,6 +316,7 @@ impl Task {
             settling_ms: is_settling.then_some(record.spec.settle_ms),
             since_ms: record.since_ms,
             reason: self.write_error.clone().or(stalled).or(reason),
+            slowed_for,
             symptom,
             exit: record.exit.clone(),
             request: record.spec.request.clone(),

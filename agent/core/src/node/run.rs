@@ -94,6 +94,10 @@ impl NodeCore {
                 self.set_reason(copy, &text);
                 self.record_event(copy, "held", text);
             }
+            (RunEvent::SlowedFor(beneficiary), Stage::Running { .. }) => {
+                run.slowed_for = beneficiary;
+                self.dirty.insert(copy.key);
+            }
             (RunEvent::Stalled(why), Stage::Running { .. }) => {
                 run.stalled = why;
                 self.dirty.insert(copy.key);

@@ -200,6 +200,8 @@ pub(crate) struct Run {
     pub(crate) initializing: bool,
     /// Tells users which storage of the run does not respond.
     pub(crate) stalled: Option<String>,
+    /// The production task for which the run's disk I/O is slowed.
+    pub(crate) slowed_for: Option<String>,
     /// Matters only if the task has `post_start` hooks.
     pub(crate) hooks_succeeded: bool,
     /// The run has lasted for the task's `settle` time. Used only for tasks without health checks.

@@ -158,6 +158,9 @@ pub struct TaskUsage {
     /// The resources whose request follows the measured usage: `cpu`, `memory`, both or neither.
     pub automatic: Vec<String>,
     pub state: Option<OpenEnum<State>>,
+    /// The production task, as `OWNER/JOB/INDEX`, for which this task's disk I/O is slowed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slowed_for: Option<String>,
     /// The node's name.
     pub node: Option<String>,
     #[serde(flatten)]

@@ -38,6 +38,7 @@ pub fn report(job: &str, index: u32, band: Band, state: State, of: [u64; 3]) -> 
         healthy: None,
         ready: false,
         settling_ms: None,
+        slowed_for: None,
         since_ms: 0,
         reason: None,
         exit: None,

@@ -3,7 +3,7 @@
 //! such a task's processes, and freezes the task while it exceeds its limit. This is imprecise, and the
 //! task's owner is notified. The kernel limits direct IO.
 
-use std::{collections::BTreeMap, fs, future::pending, mem, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, future::pending, mem, sync::Arc, time::Duration};
 
 use agent_core::event::{Event, RunEvent, RunId};
 use agent_member::handles::node_handle::NodeHandle;
@@ -108,8 +108,7 @@ fn look(
 /// A task's writes.
 struct Account {
     cgroup: Placement,
-    /// Total bytes that its processes had written at the last check. The kernel adds those of a process that
-    /// has ended to its parent.
+    /// Total bytes that its processes had written at the last check.
     written: u64,
     bucket: Bucket,
     frozen: bool,
@@ -122,7 +121,7 @@ impl Account {
     }
 
     fn look(&mut self, rate: u64, seconds: f64) -> Option<String> {
-        let now: u64 = self.cgroup.processes().into_iter().map(written).sum();
+        let now = self.cgroup.process_io().written;
         let bytes = now.saturating_sub(mem::replace(&mut self.written, now));
         let hold = self.bucket.holds(bytes, rate, seconds);
         let can = hold == self.frozen || self.cgroup.freeze(hold);
@@ -161,17 +160,6 @@ impl Bucket {
         self.holds = self.ahead > if self.holds { 0.0 } else { rate * FREEZE_EXCESS_S };
         self.holds
     }
-}
-
-/// Bytes that a process has written, including the page cache, minus data that was removed before it reached
-/// the disk.
-fn written(pid: i32) -> u64 {
-    let text = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
-    let field = |name: &str| {
-        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-        line.and_then(|number| number.trim().parse::<u64>().ok()).unwrap_or(0)
-    };
-    field("write_bytes").saturating_sub(field("cancelled_write_bytes"))
 }
 
 #[cfg(test)]

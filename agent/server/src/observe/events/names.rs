@@ -17,6 +17,7 @@ const KINDS: &str = "\
     alert_fired alert_resolved accepted agent_failed agent_started agent_stopped certificate_failed tenant_limit \
     certificate_issued changed cpu_restored cpu_throttled device_found device_lost devices disk_full disk_short \
     file_system_repaired sleeping waking woke \
+    io_throttled io_restored \
     disk_well duplicate_node evicted exited failed fetched file_changed gate_failed gave_way healthy held \
     image_copied image_kept image_loaded image_mismatch image_pulled image_removed image_resolved image_superseded \
     images_collected initializing killed leased ledger_behind log_lost logs_deleted moved names_restored \

@@ -1,8 +1,9 @@
 //! The page of `covey report top`: live usage of nodes, bands and tasks.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use api::documents::usage::{BandUsage, NodeUsage, Share, TaskUsage, Top};
+use jobtext::printable::printable;
 use model::resources::{CPU, MEMORY};
 
 use crate::output::{
@@ -51,7 +52,8 @@ pub(crate) fn top(document: &Top, sort: Sort, space: ScreenSize) -> Vec<Line> {
     let busy: Vec<&BandUsage> = document.bands.iter().filter(|band| band.share.tasks > 0).collect();
     let caveats = notes(&document.coverage)
         + &document.coverage.frozen.as_deref().map(crate::output::freeze_note).unwrap_or_default();
-    let summary = summary(document, space.columns);
+    let mut summary = summary(document, space.columns);
+    summary.extend(slowed_lines(&document.tasks));
     let left = space.rows.saturating_sub(FIXED_LINES + summary.len() + busy.len() + caveats.lines().count());
     // Nodes get at most half of the lines, tasks the rest.
     let node_rows = document.nodes.len().min((left / 2).max(1));
@@ -93,6 +95,20 @@ fn summary(document: &Top, width: usize) -> Vec<String> {
     let second = format!("memory {}", of(MEMORY, bytes));
     let both = format!("{first}  {second}");
     if both.len() <= width { vec![both] } else { vec![first, " ".repeat(head.len()) + &second] }
+}
+
+/// Says which tasks give way on the disk, in one line for each production task that they give way to.
+fn slowed_lines(tasks: &[TaskUsage]) -> Vec<String> {
+    let mut slowed: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for task in tasks {
+        if let Some(beneficiary) = &task.slowed_for {
+            slowed.entry(beneficiary).or_default().push(full_name(&task.owner, &task.job, Some(task.index)));
+        }
+    }
+    let line = |(beneficiary, names): (&str, Vec<String>)| {
+        printable(&format!("disk I/O is slowed for {beneficiary}: {}", names.join(", "))).into_owned()
+    };
+    slowed.into_iter().map(line).collect()
 }
 
 fn node_columns(nodes: &[NodeUsage]) -> Vec<Column> {
