@@ -91,9 +91,17 @@ fn isolate(paths: &Paths<'_>) -> Result<()> {
     // This fails only on kernels that cannot hide paths either.
     // SAFETY: the process has just started, and none of its objects owns a descriptor.
     unsafe { libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32) };
+    watch_tasks();
     paths
         .hide_all_others()
         .map_err(|why| Error::local(format!("cannot hide the node's files from the copy process: {why}")))
+}
+
+/// Opens the files that show whether production tasks wait for the disk, which the sandbox then hides.
+fn watch_tasks() {
+    if let Some(tree) = env::var_os(sys::pace::TREE_VARIABLE) {
+        sys::pace::watch_tasks(Path::new(&tree));
+    }
 }
 
 /// What DNS and TLS read.
@@ -137,6 +145,7 @@ pub(crate) fn sender(source: &Path) -> Result<()> {
     // The sender changes nothing, but `WriteFiles` has `openat2` and the calls that flush files.
     let calls = &[Calls::Threads, Calls::ReadFiles, Calls::WriteFiles];
     let paths = Paths { readable: &[source], writable: &[] };
+    watch_tasks();
     Sandbox { capabilities: &[CAP_DAC_OVERRIDE, CAP_SYS_ADMIN], calls, paths: Some(paths) }
         .enter()
         .map_err(Error::local)

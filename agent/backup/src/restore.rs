@@ -30,6 +30,7 @@ use rustic_core::{
     DataId,
     repofile::{BlobType, Node, NodeType},
 };
+use sys::pace;
 
 use crate::{
     Backup, Error, Restore, Result, nodes, parallel,
@@ -144,9 +145,9 @@ impl<'a> Writer<'a> {
             let file = File::options().write(true).open(path)?;
             write_differences(&file, piece.offset, &data, &vec![0; data.len()])?;
             start_writeback(&file, piece.offset, data.len());
-            Ok(())
+            pace::await_writeback(&file, data.len())
         };
-        write().map_err(Error::file("restore", piece.path))
+        pace::step(write).map_err(Error::file("restore", piece.path))
     }
 }
 

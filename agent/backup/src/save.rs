@@ -9,7 +9,7 @@
 use std::{
     collections::HashMap,
     fs::File,
-    io::{self, Read as _, Take},
+    io::{self, Read, Take},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
@@ -20,6 +20,7 @@ use rustic_core::{
     jiff::{SignedDuration, Timestamp, tz::TimeZone},
     repofile::{Metadata, SnapshotFile, SnapshotSummary},
 };
+use sys::pace;
 
 use crate::{
     Error, Fault, Outcome, Result, Save, Writers, nodes,
@@ -111,10 +112,19 @@ enum Content {
     Original(Arc<Source>, Box<Entry>),
 }
 
-impl ReadSourceOpen for Content {
-    type Reader = Take<File>;
+/// A file whose reads give way to production tasks.
+struct PacedFile(Take<File>);
 
-    fn open(self) -> RusticResult<Take<File>> {
+impl Read for PacedFile {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        pace::step(|| self.0.read(buffer))
+    }
+}
+
+impl ReadSourceOpen for Content {
+    type Reader = PacedFile;
+
+    fn open(self) -> RusticResult<PacedFile> {
         let opened = match self {
             Content::Copy(path) => File::open(path).map(|file| file.take(u64::MAX)),
             Content::Original(source, entry) => {
@@ -124,7 +134,9 @@ impl ReadSourceOpen for Content {
                 })
             }
         };
-        opened.map_err(|why| RusticError::with_source(ErrorKind::InputOutput, "cannot open a file", why))
+        opened
+            .map(PacedFile)
+            .map_err(|why| RusticError::with_source(ErrorKind::InputOutput, "cannot open a file", why))
     }
 }
 
@@ -172,6 +184,7 @@ pub(crate) fn save(
         parent = Parent::read(repo, Some(&cold))?;
     }
     let Cut { stage, entries, time, longest_pause } = cut(save, thresholds, &source, &parent, writers)?;
+    pace::set_urgent(false);
     let item =
         |entry: &Entry| parent.item(entry, Content::Copy(stage.path(entry.id)), stage.is_current(entry));
     let mut snapshot = archive(repo, save, &parent, entries.iter().map(item).collect(), time)?;
@@ -250,6 +263,8 @@ fn cut(
             let files = parent.lacks(&entries);
             stage.retain(&files);
             let written = stage.update(source, &files, Some(thresholds.min_age))?;
+            // Only the first pass gives way. Slow later passes would leave more changes for the pause.
+            pace::set_urgent(true);
             if written <= thresholds.few_bytes || begun.elapsed() < SHORT_PASS {
                 break;
             }

@@ -20,6 +20,7 @@ use nix::{
     errno::Errno,
     unistd::{Whence, lseek},
 };
+use sys::pace;
 
 use crate::{
     Error, Result, parallel,
@@ -139,12 +140,16 @@ impl Stage {
             let length = most.min((range.end - offset) as usize);
             let new = &mut new[..length];
             let old = &mut old[..length];
-            file.read_exact_at(new, offset)?;
-            if !is_empty {
-                copy.read_exact_at(old, offset)?;
-            }
-            self.charge(new, old)?;
-            written += write_differences(&copy, offset, new, old)?;
+            written += pace::step(|| -> io::Result<u64> {
+                file.read_exact_at(new, offset)?;
+                if !is_empty {
+                    copy.read_exact_at(old, offset)?;
+                }
+                self.charge(new, old)?;
+                let changed = write_differences(&copy, offset, new, old)?;
+                pace::await_writeback(&copy, changed as usize)?;
+                Ok(changed)
+            })?;
         }
         Ok(written)
     }

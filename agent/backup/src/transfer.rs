@@ -22,6 +22,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use sys::pace;
 
 use self::{receive::Receiver, send::Sender};
 use crate::{Error, Result, confine};
@@ -70,6 +71,8 @@ pub fn send_main(source: Option<OsString>) -> ExitCode {
         for line in io::stdin().lines() {
             let pass = serde_json::from_str(&line.map_err(Error::local)?).map_err(Error::local)?;
             sender.pass(pass, &mut output)?;
+            // Only the first pass gives way. Slow later passes would keep the tasks stopped for longer.
+            pace::set_urgent(true);
         }
         Ok(())
     })
@@ -83,6 +86,8 @@ pub fn receive_main(dir: Option<OsString>) -> ExitCode {
         let mut input = BufReader::with_capacity(BUFFER_BYTES, input);
         let mut receiver = Receiver::create(dir)?;
         while let Some(flushed) = receiver.pass(&mut input)? {
+            // As on the sender, only the first pass gives way.
+            pace::set_urgent(true);
             let line = serde_json::to_string(&flushed).map_err(Error::local)?;
             writeln!(io::stdout(), "{line}").map_err(Error::local)?;
         }

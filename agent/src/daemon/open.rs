@@ -113,6 +113,9 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     let is_worker = role::tidy(&dir, &identity)?;
     let listener = socket::listen(&config.socket).await?;
     let (tree, problems) = Tree::open_below(&identity.node.to_string(), config.cgroup.as_deref());
+    if let Some(dir) = tree.hierarchy_tree(oci::cgroup::UNIFIED) {
+        sys::pace::watch_bands(&dir);
+    }
     warnings.extend(problems.iter().map(|w| format!("{}: {} ({})", w.problem, w.effect, w.hint)));
     warnings.extend(measure::warnings());
     let (content, trouble) = content(&dir).await?;

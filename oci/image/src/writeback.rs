@@ -9,6 +9,8 @@ use std::{
     os::fd::AsRawFd as _,
 };
 
+use sys::pace;
+
 /// How much we write before we wait for the disk to catch up.
 const WINDOW_BYTES: usize = 8 << 20;
 
@@ -21,13 +23,17 @@ pub(crate) struct Writeback {
 }
 
 impl Writeback {
-    /// Writes all of `bytes` to `file`, and waits for the disk if the window is full.
-    pub(crate) fn write(&mut self, mut file: &File, bytes: &[u8]) -> io::Result<()> {
+    /// Writes all of `bytes` to `file`, and waits for the disk if the window is full. Gives way to production tasks.
+    pub(crate) fn write(&mut self, file: &File, bytes: &[u8]) -> io::Result<()> {
+        pace::step(|| self.write_now(file, bytes))
+    }
+
+    fn write_now(&mut self, mut file: &File, bytes: &[u8]) -> io::Result<()> {
         file.write_all(bytes)?;
         self.bytes_in_window += bytes.len();
         if self.bytes_in_window < WINDOW_BYTES {
             start_writeback(file);
-            return Ok(());
+            return pace::await_writeback(file, bytes.len());
         }
         self.bytes_in_window = 0;
         // Earlier files are ahead of this one in the disk's queue, so in practice this waits for them too.

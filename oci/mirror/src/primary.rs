@@ -211,7 +211,9 @@ impl Shell {
         let mut waiting_since = started;
         loop {
             thread::sleep(Duration::from_millis(TICK_MS));
+            let gives_way = sys::pace::is_giving_way();
             let mut state = self.state.lock();
+            state.core.give_way(gives_way);
             state.core.tick(started.elapsed().as_millis() as u64);
             self.settle(&mut state);
             self.publish(&mut state);

@@ -48,10 +48,11 @@ pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
         eprintln!("covey {SUBCOMMAND} is started by the agent");
         return ExitCode::from(2);
     };
+    let cgroups: Vec<PathBuf> = args.map(PathBuf::from).collect();
     // SAFETY: there is one thread.
-    let Err(end) = match unsafe { helper::detach(PROCESS_NAME, args.map(PathBuf::from)) } {
+    let Err(end) = match unsafe { helper::detach(PROCESS_NAME, cgroups.iter().cloned()) } {
         Ok(Side::Launcher) => return ExitCode::SUCCESS,
-        Ok(Side::Helper) => prepare().map_err(failed).and_then(|()| run(&dir, role)),
+        Ok(Side::Helper) => prepare(&cgroups).map_err(failed).and_then(|()| run(&dir, role)),
         Err(error) => Err(failed(error)),
     };
     eprintln!("{end}");
@@ -66,11 +67,13 @@ fn disk_failed(error: impl ToString) -> End {
     End::DiskError(error.to_string())
 }
 
-/// Drops the descriptors and settings that the process has inherited from the agent.
-fn prepare() -> io::Result<()> {
+/// Drops the descriptors and settings that the process has inherited from the agent, and watches the tasks
+/// beside its `cgroups`.
+fn prepare(cgroups: &[PathBuf]) -> io::Result<()> {
     // SAFETY: nothing in this process owns a descriptor but the standard three.
     unsafe { helper::close_descriptors_from(3) };
     syslog::open(PROCESS_NAME);
+    cgroups.iter().filter_map(|cgroup| cgroup.parent()).for_each(sys::pace::watch_bands);
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
     configure_memory()
 }

@@ -220,7 +220,8 @@ impl Tree {
         }
     }
 
-    pub(crate) fn hierarchy_tree(&self, hierarchy: &str) -> Option<PathBuf> {
+    /// The directory of the tree in a hierarchy, such as [`UNIFIED`].
+    pub fn hierarchy_tree(&self, hierarchy: &str) -> Option<PathBuf> {
         self.trees.get(hierarchy).cloned()
     }
 

@@ -80,7 +80,7 @@ impl Files for Directory {
             fs::rename(&temporary, &path)?;
             File::open(dir)?.sync_all()
         };
-        write().inspect_err(|_| drop(fs::remove_file(&temporary)))
+        sys::pace::step(write).inspect_err(|_| drop(fs::remove_file(&temporary)))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {

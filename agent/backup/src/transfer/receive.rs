@@ -25,6 +25,7 @@ use nix::{
     },
     unistd::{mkfifo, syncfs},
 };
+use sys::pace;
 
 use super::{
     COPY_DIR, Flushed,
@@ -89,7 +90,7 @@ impl Receiver {
                     self.buffer.resize(self.buffer.len().max(length as usize), 0);
                     input.read_exact(&mut self.buffer[..length as usize]).map_err(unreadable)?;
                     space::check(&self.copy_path, length.into())?;
-                    let written = self.write(offset, &self.buffer[..length as usize]);
+                    let written = pace::step(|| self.write(offset, &self.buffer[..length as usize]));
                     written.map_err(|why| Error::local(format_args!("cannot write a file: {why}")))?;
                 }
                 Record::Punch { offset, length } => {
@@ -177,7 +178,7 @@ impl Receiver {
         if data.len() >= MIN_EAGER_BYTES {
             start_writeback(file, offset, data.len());
         }
-        Ok(())
+        pace::await_writeback(file, data.len())
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {

@@ -17,6 +17,7 @@ use nix::{
     unistd::{Whence, lseek},
 };
 use ring::digest::{SHA256, digest};
+use sys::pace;
 
 use super::{
     Flushed, Pass,
@@ -231,7 +232,7 @@ impl Update<'_> {
             self.send_hole(offset..data.start)?;
             for start in data.clone().step_by(buffer.len()) {
                 let length = (data.end - start).min(buffer.len() as u64) as usize;
-                file.read_exact_at(&mut buffer[..length], start)?;
+                pace::step(|| file.read_exact_at(&mut buffer[..length], start))?;
                 self.send_data(start, &buffer[..length])?;
             }
             offset = data.end;

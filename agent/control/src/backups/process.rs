@@ -24,6 +24,7 @@ use oci::{
     cgroup::{Band, Placement, Tree, UNIFIED},
 };
 use serde::Serialize;
+use sys::pace::{COPY_CGROUP_PREFIX, TREE_VARIABLE};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     process::{Child, ChildStderr, ChildStdin, Command},
@@ -36,8 +37,6 @@ use crate::{
     turns::{FairTurns, Turn},
 };
 
-/// The name prefix of the copy processes' cgroups.
-const CGROUP_PREFIX: &str = "backup-";
 /// The cgroup files for the CPU weight, each with a normal and an urgent value. A copy process normally
 /// weighs as much as a production task with a twentieth of a CPU, and gets the maximum weight during a pause.
 const WEIGHTS: [(&str, [&str; 2]); 2] = [("cpu.weight", ["2", "10000"]), ("cpu.shares", ["50", "262144"])];
@@ -156,7 +155,7 @@ async fn freezable_cgroups(backups: &Backups, work: &Work) -> Result<Vec<PathBuf
     let running = blocking(move || writers(&bundles, &source)).await?;
     let mut dirs: Vec<PathBuf> = running.iter().filter_map(|(_, cgroup)| unified(cgroup)).collect();
     // A task that starts during the backup may be in any band. The production band lies at the top of the tree.
-    let placement = backups.containers.tree.placement(Band::Production, CGROUP_PREFIX);
+    let placement = backups.containers.tree.placement(Band::Production, COPY_CGROUP_PREFIX);
     dirs.extend(placement.trees.get(UNIFIED).cloned());
     Ok(dirs)
 }
@@ -169,6 +168,9 @@ pub(super) fn command(backups: &Backups, subcommand: &str) -> Command {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
     // With an inherited descriptor, the process could change the owner of the agent's log file or terminal.
     command.stderr(Stdio::piped());
+    if let Some(tree) = backups.containers.tree.hierarchy_tree(UNIFIED) {
+        command.env(TREE_VARIABLE, tree);
+    }
     command
 }
 
@@ -180,7 +182,7 @@ pub(super) fn spawn(command: &mut Command) -> Result<Child, Refusal> {
 /// agent's cgroup. If `repository` belongs to a tenant, the cgroup also limits memory.
 pub(super) async fn join_cgroup(backups: &Backups, child: &Child, repository: &str) -> Placement {
     let pid = child.id().unwrap_or_default();
-    let cgroup = backups.containers.tree.placement(Band::Production, &format!("{CGROUP_PREFIX}{pid}"));
+    let cgroup = backups.containers.tree.placement(Band::Production, &format!("{COPY_CGROUP_PREFIX}{pid}"));
     let new = cgroup.clone();
     let join = move || {
         new.create().map_err(io::Error::other)?;
@@ -308,7 +310,7 @@ fn writers(bundles: &Path, dir: &Path) -> io::Result<Vec<(RunId, Placement)>> {
 /// Ends the processes of an earlier agent, and thaws what they may have frozen. Blocks.
 pub(super) fn end_leftovers(tree: &Tree) {
     let (left, runs): (Vec<_>, Vec<_>) =
-        tree.list().into_iter().partition(|(_, name)| name.starts_with(CGROUP_PREFIX));
+        tree.list().into_iter().partition(|(_, name)| name.starts_with(COPY_CGROUP_PREFIX));
     for (_, name) in &left {
         // This is best effort: the tasks must be thawed even if a process cannot be killed.
         let _ = tree.kill(name);

@@ -54,6 +54,8 @@ pub struct Primary<D> {
     serial: u64,
     verification: Option<Verification>,
     verification_mode: VerificationMode,
+    /// Whether production tasks on this node wait for the disk.
+    gives_way: bool,
     stopping: bool,
     end: Option<End>,
     actions: VecDeque<Action>,
@@ -96,6 +98,7 @@ impl<D: Disk> Primary<D> {
             serial: 0,
             verification: None,
             verification_mode: VerificationMode::Background,
+            gives_way: false,
             stopping: false,
             end: None,
             actions: VecDeque::new(),

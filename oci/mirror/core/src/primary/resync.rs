@@ -23,6 +23,8 @@ const WINDOW: usize = 2;
 const MS_PER_CHUNK: u64 = 4;
 /// A verification in the background reads about 16 chunks a second.
 const MS_PER_BACKGROUND_CHUNK: u64 = 64;
+/// Reading is this many times slower while it gives way. The credit must still be able to reach the cost of a chunk.
+const SLOWDOWN: u64 = 4;
 /// The secondary syncs after this many chunks, so that the first flush that waits for it is short.
 const CHUNKS_PER_CHECKPOINT: u64 = 32;
 
@@ -80,6 +82,11 @@ impl<D: Disk> Primary<D> {
             self.advance();
         }
         possible
+    }
+
+    /// Slows resyncs and verifications, or ends that. Writes, and chunks that a flush waits for, are never slowed.
+    pub fn give_way(&mut self, gives_way: bool) {
+        self.gives_way = gives_way;
     }
 
     /// The latest verification.
@@ -216,11 +223,12 @@ impl<D: Disk> Primary<D> {
     fn ms_per_chunk(&self) -> u64 {
         // Only a verification reads chunks while the secondary lacks nothing.
         let is_verifying = self.phase() == Some(Phase::Live);
-        if is_verifying && self.verification_mode == VerificationMode::Background {
+        let usual_ms = if is_verifying && self.verification_mode == VerificationMode::Background {
             MS_PER_BACKGROUND_CHUNK
         } else {
             MS_PER_CHUNK
-        }
+        };
+        if self.gives_way { usual_ms * SLOWDOWN } else { usual_ms }
     }
 
     fn has_credit(&self) -> bool {

@@ -215,6 +215,24 @@ fn a_background_verification_is_slow_and_a_requested_one_starts_anew() {
 }
 
 #[test]
+fn a_verification_that_gives_way_is_slower_but_finishes() {
+    let duration_ms = |gives_way: bool| {
+        let mut world = in_sync();
+        world.drive(0, |core| core.give_way(gives_way));
+        world.drive(0, |core| core.verify(VerificationMode::Background));
+        let start_ms = world.now_ms;
+        while world.drive(0, |core| core.verification()).flatten().unwrap().state
+            != VerificationState::Finished
+        {
+            assert!(world.now_ms < start_ms + 60_000);
+            world.run_tick();
+        }
+        world.now_ms - start_ms
+    };
+    assert!(duration_ms(true) > 3 * duration_ms(false));
+}
+
+#[test]
 fn a_primary_whose_disk_has_turned_read_only_finishes_a_resync() {
     let mut world = in_sync();
     let start_ms = world.now_ms;
