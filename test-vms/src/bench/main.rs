@@ -130,6 +130,12 @@ const BENCHMARKS: &[Benchmark] = &[
         run: node::beside::run,
     },
     Benchmark {
+        name: "disk",
+        about: "the commits of a database beside batch tasks that use its disk, in N rounds",
+        count: 1,
+        run: node::disk::run,
+    },
+    Benchmark {
         name: "hog",
         about: "N evictions of a task that takes all free memory",
         count: 5,

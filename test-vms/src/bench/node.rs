@@ -1,6 +1,7 @@
 //! Benchmarks of a single node.
 
 pub(crate) mod beside;
+pub(crate) mod disk;
 pub(crate) mod hog;
 pub(crate) mod idle;
 pub(crate) mod logs;

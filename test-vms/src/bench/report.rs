@@ -37,6 +37,7 @@ enum Goal {
     AtLeast(f64),
     /// A bound for the ratio of covey's result to the peer's or baseline's.
     RatioAtMost(f64),
+    RatioAtLeast(f64),
 }
 
 /// The result of a peer or baseline from the same run, in the unit of its row.
@@ -86,6 +87,11 @@ impl Row {
         Self { goal: Some(Goal::RatioAtMost(goal)), ..self }
     }
 
+    /// Like [`Row::ratio_at_most`], for a result that should be high.
+    pub(crate) fn ratio_at_least(self, goal: f64) -> Self {
+        Self { goal: Some(Goal::RatioAtLeast(goal)), ..self }
+    }
+
     /// Says beside the number where the comparison is not like for like.
     pub(crate) fn note(self, text: impl Into<String>) -> Self {
         Self { note: Some(text.into()), ..self }
@@ -101,6 +107,7 @@ impl Row {
             Some(Goal::AtMost(goal)) => self.value <= goal,
             Some(Goal::AtLeast(goal)) => self.value >= goal,
             Some(Goal::RatioAtMost(goal)) => self.ratio().is_some_and(|ratio| ratio <= goal),
+            Some(Goal::RatioAtLeast(goal)) => self.ratio().is_some_and(|ratio| ratio >= goal),
         };
         !is_met
     }
@@ -115,6 +122,7 @@ impl Row {
             Goal::AtMost(goal) => format!("≤ {}", self.figure(goal)),
             Goal::AtLeast(goal) => format!("≥ {}", self.figure(goal)),
             Goal::RatioAtMost(goal) => format!("≤ {} ×", number(goal)),
+            Goal::RatioAtLeast(goal) => format!("≥ {} ×", number(goal)),
         })
     }
 
