@@ -1,6 +1,7 @@
 //! Tests of how a single node manages its machine.
 
 pub(crate) mod architectures;
+mod batch_io;
 pub(crate) mod dev;
 pub(crate) mod devices;
 pub(crate) mod disk;

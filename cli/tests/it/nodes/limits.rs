@@ -12,7 +12,7 @@ use crate::support::node::{Node, TIMEOUT, get};
 use serde_json::Value;
 
 /// The cgroup of a process: in the hierarchy of a v1 controller, or in that of cgroup v2.
-fn cgroup(pid: u64, controller: &str) -> PathBuf {
+pub(super) fn cgroup(pid: u64, controller: &str) -> PathBuf {
     let lines = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
     let find = |wanted: &str| {
         lines.lines().find_map(|line| {
