@@ -7,6 +7,7 @@
 mod class;
 mod future_room;
 mod obstacles;
+mod policy;
 mod spread;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -20,16 +21,17 @@ use model::{
 
 use self::{
     class::{Cached, Class, Mode, Shape, Tier, Top},
+    policy::Policy,
     spread::Crowd,
 };
 use crate::{
-    table::{Demand, Labels, RowSet, Scored, Table, bits, least, victims::Preemptor},
+    table::{Demand, Labels, Load, RowSet, Scored, Table, bits, expected_growth, least, victims::Preemptor},
     view::View,
 };
 
 pub(crate) use self::spread::Spread;
 
-/// The class cache is cleared when it reaches this size. A class takes at most 240 bytes per block.
+/// The class cache is cleared when it reaches this size. A class takes at most 280 bytes per block.
 const MAX_CLASSES: usize = 2048;
 
 /// The node table and its caches.
@@ -41,6 +43,10 @@ pub(crate) struct Nodes {
     by_shape: BTreeMap<Arc<Shape>, usize>,
     /// How many more tasks each job may lose. It has only the jobs that this plan has considered as victims.
     budgets: BTreeMap<Uid, u32>,
+    /// The cached loads, by side and block.
+    loads: [Vec<Cached<Load>>; 2],
+    /// The rows that this plan has chosen for each job of a stack.
+    pub(crate) placed_in_stacks: BTreeMap<Uid, Vec<usize>>,
 }
 
 /// The search state for equivalent tasks of one job, during one plan.
@@ -53,6 +59,11 @@ pub(crate) struct Search {
     only: Option<RowSet>,
     /// Rows that are chosen last.
     avoided: Option<RowSet>,
+    /// The number of peers on each row that has any (see `Intent::peers`).
+    peers: BTreeMap<usize, u32>,
+    policy: Policy,
+    /// The mode for which `own` is valid.
+    own_mode: Mode,
     /// Caches the best rank in blocks where these tasks' best row differs from their class's. The rank
     /// excludes the block's own crowd.
     own: Vec<Cached<Option<Rank>>>,
@@ -70,6 +81,7 @@ pub(crate) struct Place {
 struct Rank {
     tier: Tier,
     crowd: Crowd,
+    peers: u32,
     scored: Scored,
 }
 
@@ -84,15 +96,28 @@ impl Nodes {
         // Nodes report manifests, and a forecast adds the digests of tasks.
         let digests = image.manifests().map(|(_, manifest)| manifest);
         let digests = digests.chain(image.is_index().then(|| image.digest()));
+        let policy = Policy::of(spec);
+        // The image is fetched once, but the volume stays for good.
+        let digests = digests.filter(|_| policy != Policy::SpreadWithVolume);
+        let demand = self.table.task_demand(job.band, task, &spec.request);
         let shape = Shape {
             priority: job.priority,
-            demand: self.table.task_demand(job.band, task, &spec.request),
+            demand: Demand { growth: expected_growth(&spec.sizing), ..demand },
             image: digests.filter_map(|digest| self.table.digests.get(digest).copied()).collect(),
             require: job.constraints().map(|constraint| constraint.into_owned()).collect(),
             prefer: job.prefer.clone(),
             tolerate: job.tolerate.clone(),
         };
-        Search { shape: Arc::new(shape), class: usize::MAX, only: None, avoided: None, own: Vec::new() }
+        Search {
+            shape: Arc::new(shape),
+            class: usize::MAX,
+            only: None,
+            avoided: None,
+            peers: BTreeMap::new(),
+            policy,
+            own_mode: Mode::Room,
+            own: Vec::new(),
+        }
     }
 
     /// The spread of a job that has tasks on these rows.
@@ -133,10 +158,14 @@ impl Nodes {
 
     /// The best row with room. If there is none, the row where preemption costs least.
     pub(crate) fn best(&mut self, search: &mut Search, spread: &Spread) -> Option<Place> {
+        let mode = self.mode_for(search);
+        if std::mem::replace(&mut search.own_mode, mode) != mode {
+            search.own.clear();
+        }
         let class = self.class_of(search);
         let table = &self.table;
         let class = &mut self.classes[class];
-        if let Some(row) = search.best(table, class, spread, Mode::Room) {
+        if let Some(row) = search.best(table, class, spread, mode) {
             return Some(Place { row, victims: Vec::new() });
         }
         let row = search.best(table, class, spread, Mode::Preempt)?;
@@ -173,19 +202,27 @@ impl Search {
         self.avoided.get_or_insert_with(|| RowSet::empty(table)).insert(table.place(row));
     }
 
+    /// Counts a peer on this row. Among rows that are equal for the job's own spread, the row with the fewest peers wins.
+    pub(crate) fn add_peer(&mut self, row: usize) {
+        self.own.clear();
+        *self.peers.entry(row).or_default() += 1;
+    }
+
     fn best(&mut self, table: &Table, class: &mut Class, spread: &Spread, mode: Mode) -> Option<usize> {
-        let mut best = Rank { tier: Tier::NONE, crowd: Crowd::MAX, scored: Scored::default() };
+        let mut best = Rank { tier: Tier::NONE, crowd: Crowd::MAX, peers: 0, scored: Scored::default() };
         let least = spread.least_crowd()?;
         let least_cost = if mode == Mode::Room { class.scorer.least_cost(table) } else { 0.0 };
         // Try the least crowded blocks first. One of them usually wins, and then the rest can be skipped.
         for is_least in [true, false] {
             for (block, crowd) in spread.blocks().filter(|(_, crowd)| (*crowd == least) == is_least) {
                 let first = Scored::new(least_cost, table.blocks[block].rows.start);
-                let may_win = |tier, scored| Rank { tier, crowd, scored } < best;
+                let may_win = |tier, scored| Rank { tier, crowd, peers: 0, scored } < best;
                 let is_decided = !may_win(Tier::BEST, first);
                 if is_decided && is_least {
                     break;
                 }
+                let first =
+                    if mode == Mode::MostRoom { class.scorer.roomiest_bound(table, block) } else { first };
                 if !is_decided
                     && class.bound(table, block, mode).is_some_and(|tier| may_win(tier, first))
                     && let Some(top) = class.top(table, block, mode)
@@ -215,8 +252,9 @@ impl Search {
         let only = self.only.as_ref().map_or(u64::MAX, |only| only.0[block]);
         let liked = only & !self.avoided.as_ref().map_or(0, |avoided| avoided.0[block]);
         let is_liked = top.rows & !liked == 0;
-        if is_liked && spread.within_block(top.scored.row()) == 0 {
-            return Some(Rank { tier: top.tier, crowd: 0, scored: top.scored });
+        let neighbours = |row: usize| (spread.within_block(row), self.peers.get(&row).copied().unwrap_or(0));
+        if is_liked && neighbours(top.scored.row()) == (0, 0) {
+            return Some(Rank { tier: top.tier, crowd: 0, peers: 0, scored: top.scored });
         }
         let find = || {
             let avoided =
@@ -226,10 +264,10 @@ impl Search {
                 false => class.best_tier(table, block, liked, mode).or_else(avoided)?,
             };
             let start = table.blocks[block].rows.start;
-            let (crowd, rows) = least(rows, |offset| Some(spread.within_block(start + offset)))?;
-            Some(Rank { tier, crowd, scored: class.cheapest(table, block, tier, rows, mode) })
+            let ((crowd, peers), rows) = least(rows, |offset| Some(neighbours(start + offset)))?;
+            Some(Rank { tier, crowd, peers, scored: class.cheapest(table, block, tier, rows, mode) })
         };
-        match mode == Mode::Room && spread.changes_with_blocks() {
+        match mode != Mode::Preempt && spread.changes_with_blocks() {
             true => Cached::get(&mut self.own, table, block, find),
             false => find(),
         }
@@ -246,7 +284,8 @@ const MAX_CANDIDATES: usize = 64;
 
 impl Nodes {
     /// Must be called before each plan.
-    pub(crate) fn forget_budgets(&mut self) {
+    pub(crate) fn forget_plan(&mut self) {
+        self.placed_in_stacks.clear();
         self.budgets.clear();
     }
 

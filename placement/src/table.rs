@@ -6,6 +6,7 @@
 
 mod labels;
 mod reserved;
+mod room;
 mod row_set;
 mod score;
 pub(crate) mod victims;
@@ -20,7 +21,7 @@ use model::{
     ids::NodeId,
     job::{Band, Template, container::Network, eligibility::TAINT},
     obstacle::{Infeasible, MAX_SHOWN_BYTES},
-    resources::{CPU, DISK, Resources},
+    resources::{CPU, DISK, MEMORY, Resources},
     task::Report,
     util::text::truncate,
 };
@@ -36,6 +37,7 @@ use crate::{
 
 pub(crate) use self::{
     labels::{Domains, Labels},
+    room::{Load, expected_growth},
     row_set::{RowSet, bits, least, mask_of},
     score::{Scored, Scorer},
     victims::EvictionCost,
@@ -63,6 +65,8 @@ const BAND_OF: [Band; 2] = [Band::Batch, Band::Production];
 pub(crate) struct Demand {
     pub(crate) side: Side,
     pub(crate) amounts: Vec<i64>,
+    /// See `expected_growth`.
+    pub(crate) growth: u32,
     /// Resources that no node has.
     pub(crate) unknown: Resources,
     /// Whether the task has a private network.
@@ -84,6 +88,8 @@ pub(crate) struct Table {
     pub(crate) rows: Vec<Row>,
     pub(crate) blocks: Vec<Block>,
     pub(crate) columns: Vec<Column>,
+    /// The position of memory in `columns`.
+    memory: Option<usize>,
     /// For each row the number of resources that its node has.
     pub(crate) dimensions: Vec<f32>,
     /// The smallest non-zero value in `dimensions`.
@@ -121,6 +127,8 @@ pub(crate) struct Row {
     capacity: Resources,
     images: BTreeSet<String>,
     is_predicted: bool,
+    /// The sum of the `expected_growth` of its tasks.
+    growth: u32,
     holders: Vec<Holder>,
     /// What the row contributes to `Table::shares`.
     charges: Vec<Charge>,
@@ -266,6 +274,7 @@ impl Table {
                 rows.iter().map(|row| amount(row.capacity.get(name))).collect(),
             ));
         }
+        table.memory = table.columns.iter().position(|column| column.name == MEMORY);
         table.dimensions = resources().map(|resources| resources.count() as f32).collect();
         table.fewest_dimensions =
             table.dimensions.iter().copied().filter(|n| *n > 0.0).reduce(f32::min).unwrap_or(0.0);
@@ -323,6 +332,7 @@ impl Table {
         self.rows[row].is_predicted = node.allocations.predicted.is_some();
         self.read_images(row, node.info.as_ref().map_or(&BTreeSet::new(), |info| &info.images));
         self.read_holders(row, node);
+        self.read_growth(row, node);
         self.read_network(row, node);
         if !self.skips_fairness {
             self.read_shares(row, node);
@@ -438,6 +448,7 @@ impl Table {
     /// Allocates until the end of this plan, as `FreeCapacity::allocate` does.
     pub(crate) fn allocate(&mut self, row: usize, demand: &Demand) {
         self.rows[row].host_ports.extend(&demand.fixed_ports);
+        self.rows[row].growth += demand.growth;
         self.change_free(row, |at, column| {
             let for_prod = demand.side == PROD || !column.is_reclaimable;
             [-demand.amounts[at], if for_prod { -demand.amounts[at] } else { 0 }]
@@ -518,6 +529,7 @@ pub(crate) struct Undo(BTreeMap<usize, SavedRow>);
 struct SavedRow {
     /// The free amounts by column and side.
     free: Vec<[i64; 2]>,
+    growth: u32,
     holders: Vec<Holder>,
     host_ports: Vec<u16>,
     reserved: Vec<i64>,
@@ -529,6 +541,7 @@ impl Undo {
         let free = table.columns.iter().map(|column| [column.free[NON_PROD][row], column.free[PROD][row]]);
         self.0.entry(row).or_insert_with(|| SavedRow {
             free: free.collect(),
+            growth: table.rows[row].growth,
             holders: table.rows[row].holders.clone(),
             host_ports: table.rows[row].host_ports.clone(),
             reserved: table.rows[row].reserved.clone(),
@@ -541,6 +554,7 @@ impl Undo {
                 column.free[NON_PROD][row] = free[NON_PROD];
                 column.free[PROD][row] = free[PROD];
             }
+            table.rows[row].growth = saved.growth;
             table.rows[row].holders = saved.holders;
             table.rows[row].host_ports = saved.host_ports;
             table.rows[row].reserved = saved.reserved;

@@ -1,4 +1,4 @@
-//! What the planner must know about the jobs of a stack that keep data.
+//! What the planner must know about the jobs of a stack that belong together.
 
 use model::job::{Job, Kind, container::Source};
 
@@ -19,9 +19,24 @@ impl Intent {
             .filter(|other| has_run(other) && other.versions().any(has_image))
             .collect()
     }
+
+    /// Returns a service's *peers*: the other services of its stack that have the same image. They are likely to form a
+    /// cluster, which one failed node should not take down.
+    pub(crate) fn peers<'a>(&'a self, wanted: &'a DesiredJob) -> Vec<&'a DesiredJob> {
+        let Some(own) = wanted.stack_and_image() else { return Vec::new() };
+        self.jobs_of(&wanted.key.owner)
+            .filter(|other| other.stack_and_image() == Some(own) && other.key != wanted.key)
+            .collect()
+    }
 }
 
 impl DesiredJob {
+    /// Returns the job's stack and image, if the job is a service of a stack.
+    fn stack_and_image(&self) -> Option<(&str, &str)> {
+        let job = self.job.as_deref().ok().filter(|job| job.kind == Kind::Service)?;
+        Some((job.task.container.stack.as_deref()?, job.task.image.as_str()))
+    }
+
     /// Returns the job's stack, if the job is a service with a named volume of its own.
     fn stack_as_member(&self) -> Option<&str> {
         let job = self.job.as_deref().ok().filter(|job| job.kind == Kind::Service)?;

@@ -197,7 +197,7 @@ impl Planner {
         }
         self.system.nodes_changed(&changed);
         self.nodes.take_if(|nodes| !nodes.table.update(view, &changed));
-        self.nodes.iter_mut().for_each(Nodes::forget_budgets);
+        self.nodes.iter_mut().for_each(Nodes::forget_plan);
         let all_reported = self.directory.not_reported.is_empty();
         if std::mem::replace(&mut self.all_reported, all_reported) != all_reported || is_first {
             intent.jobs.keys().for_each(|job| self.job_changed(job));

@@ -28,6 +28,9 @@ use crate::{
     volume_affinity::Affinity,
 };
 
+/// How many tasks of each peer are avoided. This bounds the cost of a request, and a larger job is on many nodes anyway.
+const MAX_PEER_TASKS: usize = 64;
+
 /// The request for one index, or for a range of equivalent indexes (see `missing::add`).
 pub(crate) struct Request<'a> {
     job: &'a Job,
@@ -42,6 +45,8 @@ pub(crate) struct Request<'a> {
     mirrors: MirrorRules<'a>,
     /// Whether the task is free to go to any node. Only then does it leave alone the room that mirrors need.
     has_choice: bool,
+    /// Whether the search knows where the peers are. Most requests of an update never search.
+    knows_peers: bool,
     pub(super) spec: Arc<TaskSpec>,
     pub(super) search: Search,
     /// A remark for the owner if the task starts without its data.
@@ -106,6 +111,7 @@ impl<'a> Request<'a> {
             tries_nodes: false,
             mirrors: MirrorRules::new(cell, wanted, index),
             has_choice: true,
+            knows_peers: false,
             spec,
             search,
             data_loss,
@@ -259,12 +265,26 @@ impl<'a> Request<'a> {
         self.obstacles.extend(table.obstacle(reason, &rows));
     }
 
+    /// Makes the task prefer nodes without its peers, including those that this plan has placed.
+    fn avoid_peers(&mut self, now: &JobProgress<'_>, nodes: &Nodes) {
+        for peer in now.cell.intent.peers(now.wanted) {
+            let present = now.cell.directory.locations(&peer.key).iter().filter(|(_, is_live)| **is_live);
+            let present = present.filter_map(|((.., id), _)| nodes.table.row_of(*id));
+            let placed = nodes.placed_in_stacks.get(&peer.uid()).into_iter().flatten().copied();
+            present.chain(placed).take(MAX_PEER_TASKS).for_each(|row| self.search.add_peer(row));
+        }
+    }
+
     /// The best place for one task.
     pub(super) fn best(&mut self, now: &mut JobProgress<'a>, nodes: &mut Nodes) -> Option<Place> {
         now.spread.take_if(|(job, _)| job.spread != self.job.spread);
         // This check is cheaper than computing the spread of a large job.
         if now.spread.is_none() && !nodes.may_have_place(&mut self.search) {
             return None;
+        }
+        if self.has_choice && !self.knows_peers {
+            self.knows_peers = true;
+            self.avoid_peers(now, nodes);
         }
         let (_, spread) = now.spread.get_or_insert_with(|| {
             let present = now.locations.iter().filter(|(_, is_live)| **is_live);
@@ -323,6 +343,9 @@ impl<'a> Request<'a> {
         nodes.table.allocate(place.row, self.search.demand());
         self.mirrors.take(&mut nodes.table, place.row);
         now.placed.push(place.row);
+        if self.job.task.container.stack.is_some() {
+            nodes.placed_in_stacks.entry(now.wanted.uid()).or_default().push(place.row);
+        }
         if self.tries_nodes {
             self.search.avoid(&nodes.table, place.row);
         }

@@ -12,7 +12,7 @@ use crate::table::{Demand, EvictionCost, Labels, RowSet, Scored, Scorer, Table, 
 pub(super) struct Shape {
     pub(super) priority: u32,
     pub(super) demand: Demand,
-    /// The table positions of the image's variants. Empty if no node has the image.
+    /// The table positions of the image's variants. Empty if no node has the image, or if the tasks ignore that.
     pub(super) image: Vec<usize>,
     pub(super) require: Vec<Constraint>,
     pub(super) prefer: Vec<(Constraint, u32)>,
@@ -28,7 +28,7 @@ pub(super) struct Class {
     preferred: Vec<(Arc<RowSet>, u32)>,
     pub(super) scorer: Scorer,
     /// The cached best rows, by mode and block.
-    tops: [Vec<Cached<Option<Top>>>; 2],
+    tops: [Vec<Cached<Option<Top>>>; 3],
     eviction_bounds: Vec<Cached<Option<Tier>>>,
     /// The cached rows that are closest to having room, by block.
     pub(super) nearest: Vec<Cached<Option<Nearest>>>,
@@ -41,6 +41,8 @@ pub(super) struct Class {
 pub(super) enum Mode {
     /// Rows on which a task fits now.
     Room,
+    /// The same rows, but scored by their room instead of by what the task would strand.
+    MostRoom,
     /// Rows on which a task fits if other tasks are preempted.
     Preempt,
 }
@@ -176,7 +178,7 @@ impl Class {
     pub(super) fn bound(&mut self, table: &Table, block: usize, mode: Mode) -> Option<Tier> {
         match (self.usable(table, block), mode) {
             (0, _) => None,
-            (_, Mode::Room) => Some(Tier::BEST),
+            (_, Mode::Room | Mode::MostRoom) => Some(Tier::BEST),
             (rows, Mode::Preempt) => Cached::get(&mut self.eviction_bounds, table, block, || {
                 let (cost, _) = table.eviction_bound(block, rows, self.shape.preemptor())?;
                 Some(Tier::new(cost, 0, false))
@@ -208,7 +210,7 @@ impl Class {
         let demand = &self.shape.demand;
         let rows = rows & self.usable(table, block);
         let (cost, rows) = match mode {
-            Mode::Room => (EvictionCost::default(), table.fitting(block, rows, demand)),
+            Mode::Room | Mode::MostRoom => (EvictionCost::default(), table.fitting(block, rows, demand)),
             Mode::Preempt => table.least_eviction(block, rows, self.shape.preemptor())?,
         };
         let preferred = || self.preferred.iter().map(|(rows, weight)| (rows.0[block], *weight));
@@ -223,7 +225,7 @@ impl Class {
             })?,
             with_all => (0, with_all),
         };
-        Some(match if mode == Mode::Room { table.fitting_at_peak(block, rows, demand) } else { rows } {
+        Some(match if mode == Mode::Preempt { rows } else { table.fitting_at_peak(block, rows, demand) } {
             0 => (Tier::new(cost, unmet, true), rows),
             rows => (Tier::new(cost, unmet, false), rows),
         })
@@ -234,6 +236,7 @@ impl Class {
     pub(super) fn cheapest(&self, table: &Table, block: usize, tier: Tier, rows: u64, mode: Mode) -> Scored {
         match mode {
             Mode::Room => self.scorer.cheapest(table, block, rows, tier.reclaims()),
+            Mode::MostRoom => self.scorer.roomiest(table, block, rows),
             Mode::Preempt => {
                 Scored::new(0.0, table.blocks[block].rows.start + rows.trailing_zeros() as usize)
             }

@@ -5,10 +5,12 @@
 //! and any excess of the other resources is *stranded*. A task takes the same amounts on every node, so the
 //! growth in stranded resources depends only on how far the scarcest share falls, multiplied by the node's
 //! number of resources. That product is the cost.
+//!
+//! A task that spreads instead (see `search::policy`) takes the row with the most room.
 
 use super::{Column, Demand, MAX_BLOCK_ROWS, NON_PROD, PORTS, PROD, Side, Table, bits};
 
-/// The extra cost of a node that lacks the image, as a fraction of the task's size.
+/// The extra cost of a node that lacks the image, as a fraction of the task's size, or of the node's tightness.
 const MISSING_IMAGE_COST: f32 = 0.1;
 
 /// A third definition of free capacity, besides the two sides: the minimum of both. It is what prod can get
@@ -85,6 +87,24 @@ impl Scorer {
             bits(rows).map(scored).fold(Scored(u64::MAX), Scored::min)
         };
         best(rows & with_image, 0.0).min(best(rows & !with_image, self.image_cost))
+    }
+
+    /// Returns a lower bound for the result of `roomiest`.
+    pub(crate) fn roomiest_bound(&self, table: &Table, block: usize) -> Scored {
+        let factor = if self.image.is_empty() { 1.0 + MISSING_IMAGE_COST } else { 1.0 };
+        Scored::new(table.least_tightness(block, self.side) * factor, table.blocks[block].rows.start)
+    }
+
+    /// Returns the row with the most room among the given rows in a block. Ties go to the first row.
+    pub(crate) fn roomiest(&self, table: &Table, block: usize, rows: u64) -> Scored {
+        let has_image =
+            |offset: usize| self.image.iter().any(|at| table.images[*at].0[block] & (1 << offset) != 0);
+        let scored = |offset: usize| {
+            let row = table.blocks[block].rows.start + offset;
+            let factor = if has_image(offset) { 1.0 } else { 1.0 + MISSING_IMAGE_COST };
+            Scored::new(table.tightness(row, self.side) * factor, row)
+        };
+        bits(rows).map(scored).fold(Scored(u64::MAX), Scored::min)
     }
 }
 

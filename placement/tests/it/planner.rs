@@ -14,5 +14,6 @@ pub(crate) mod plan_copies;
 pub(crate) mod plan_properties;
 pub(crate) mod sizing;
 pub(crate) mod slow_nodes;
+pub(crate) mod spreading;
 pub(crate) mod strict;
 pub(crate) mod system;

@@ -9,6 +9,7 @@ use model::{
     job::{Band, Job, Kind, eligibility::satisfies, update::Share},
     node::PredictedUsage,
     resources::{CPU, MEMORY, Resources},
+    sizing::Automatic,
 };
 use placement::{
     plan::plan,
@@ -104,6 +105,8 @@ fn change(cell: &mut Cell, random: &mut Random) {
         _ => {
             let (owner, mut job) = job(cell, random);
             job.kind = random.pick(&[Kind::Service, Kind::Batch]);
+            job.task.automatic = random.pick(&[Automatic::default(), Automatic::all()]);
+            job.task.container.stack = random.pick(&[None, Some("shop")]).map(String::from);
             cell.submit(&owner, job);
         }
     }

@@ -1,0 +1,58 @@
+//! Decides whether a task spreads or packs.
+//!
+//! Borg mixes worst fit, which leaves headroom for tasks that grow, with best fit, which leaves room for large tasks
+//! (Verma et al., EuroSys 2015, 3.2). Only a service with automatic memory needs that headroom: a written limit is
+//! reserved in full, and batch work can be evicted.
+
+use model::{job::Kind, task::TaskSpec};
+
+use super::{
+    Nodes, Search,
+    class::{Cached, Mode},
+};
+use crate::table::Load;
+
+/// A service spreads while less than this share of the cell is taken.
+const MAX_LOAD: f64 = 0.5;
+/// A service with a volume spreads for longer, because it cannot move away from a node that it outgrows.
+const MAX_LOAD_WITH_VOLUME: f64 = 0.75;
+
+/// How a task chooses among otherwise equal nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Policy {
+    Pack,
+    Spread,
+    SpreadWithVolume,
+}
+
+impl Policy {
+    pub(super) fn of(spec: &TaskSpec) -> Policy {
+        if spec.kind != Kind::Service || spec.sizing.automatic.memory.is_none() {
+            Policy::Pack
+        } else if spec.container.kept_volumes().next().is_some() {
+            Policy::SpreadWithVolume
+        } else {
+            Policy::Spread
+        }
+    }
+}
+
+impl Nodes {
+    /// Returns the mode in which the next task of a search looks for a row with room.
+    pub(super) fn mode_for(&mut self, search: &Search) -> Mode {
+        let max_load = match search.policy {
+            Policy::Pack => return Mode::Room,
+            Policy::Spread => MAX_LOAD,
+            Policy::SpreadWithVolume => MAX_LOAD_WITH_VOLUME,
+        };
+        let table = &self.table;
+        let side = search.demand().side;
+        let mut cell = Load::default();
+        for block in 0..table.blocks.len() {
+            let load = Cached::get(&mut self.loads[side], table, block, || table.load(block, side));
+            cell.capacity += load.capacity;
+            cell.taken += load.taken;
+        }
+        if cell.taken < cell.capacity * max_load { Mode::MostRoom } else { Mode::Room }
+    }
+}
