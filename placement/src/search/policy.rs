@@ -1,8 +1,8 @@
 //! Decides whether a task spreads or packs.
 //!
 //! Borg mixes worst fit, which leaves headroom for tasks that grow, with best fit, which leaves room for large tasks
-//! (Verma et al., EuroSys 2015, 3.2). Only a service with automatic memory needs that headroom: a written limit is
-//! reserved in full, and batch work can be evicted.
+//! (Verma et al., EuroSys 2015, 3.2). The less is known about a service, and the harder it is to move, the longer it
+//! spreads. Batch work always packs, because it can be evicted.
 
 use model::{job::Kind, task::TaskSpec};
 
@@ -12,7 +12,12 @@ use super::{
 };
 use crate::table::Load;
 
-/// A service spreads while less than this share of the cell is taken.
+/// A written limit is reserved in full, so such a service spreads only while less than this share of the cell is taken.
+const MAX_LOAD_WITH_LIMIT: f64 = 0.25;
+/// It also packs once the work would fill this many average nodes. Packing then uses several nodes anyway, and spreading
+/// would cost a large cell its empty nodes.
+const MAX_NODES_WITH_LIMIT: f64 = 2.0;
+/// A service with automatic memory needs headroom.
 const MAX_LOAD: f64 = 0.5;
 /// A service with a volume spreads for longer, because it cannot move away from a node that it outgrows.
 const MAX_LOAD_WITH_VOLUME: f64 = 0.75;
@@ -21,14 +26,17 @@ const MAX_LOAD_WITH_VOLUME: f64 = 0.75;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Policy {
     Pack,
+    SpreadWithLimit,
     Spread,
     SpreadWithVolume,
 }
 
 impl Policy {
     pub(super) fn of(spec: &TaskSpec) -> Policy {
-        if spec.kind != Kind::Service || spec.sizing.automatic.memory.is_none() {
+        if spec.kind != Kind::Service {
             Policy::Pack
+        } else if spec.sizing.automatic.memory.is_none() {
+            Policy::SpreadWithLimit
         } else if spec.container.kept_volumes().next().is_some() {
             Policy::SpreadWithVolume
         } else {
@@ -42,6 +50,9 @@ impl Nodes {
     pub(super) fn mode_for(&mut self, search: &Search) -> Mode {
         let max_load = match search.policy {
             Policy::Pack => return Mode::Room,
+            Policy::SpreadWithLimit => {
+                MAX_LOAD_WITH_LIMIT.min(MAX_NODES_WITH_LIMIT / self.table.rows.len() as f64)
+            }
             Policy::Spread => MAX_LOAD,
             Policy::SpreadWithVolume => MAX_LOAD_WITH_VOLUME,
         };

@@ -22,10 +22,9 @@ use super::{
     NodeCore,
     task::{Task, WaitsFor},
 };
-use crate::eviction::io_throttle::DiskUser;
 use crate::{
     event::{Action, RunId, about_task, of_cell, of_node},
-    eviction::snapshot::RunningContainer,
+    eviction::{io_throttle::DiskUser, snapshot::RunningContainer},
     node::resources::history::History,
     record::CopyId,
 };

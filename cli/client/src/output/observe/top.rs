@@ -3,13 +3,12 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use api::documents::usage::{BandUsage, NodeUsage, Share, TaskUsage, Top};
-use jobtext::printable::printable;
 use model::resources::{CPU, MEMORY};
 
 use crate::output::{
     counted, full_name,
     grid::{Column, cut, grid},
-    notes, optional, text,
+    notes, optional, printable, text,
     units::{Format, RESOURCES, amount, automatic, bytes, cpu, known, limit},
 };
 
