@@ -9,6 +9,7 @@ mod frozen;
 mod memory;
 mod queue;
 mod quota;
+mod relief;
 mod remedy;
 mod room;
 mod search;
@@ -43,7 +44,7 @@ use crate::{
     view::{NodeStatus, NodeView, View},
 };
 
-pub use self::{cuts::exact_amount, memory::LimitKill};
+pub use self::{cuts::exact_amount, memory::LimitKill, relief::Outgrown};
 
 /// Maximum number of distinct obstacle sets for which one query computes fixes.
 const MAX_TRIED: usize = 4;
@@ -284,10 +285,22 @@ impl<'a> Case<'a> {
                 fixes.push(more_memory);
             }
         }
-        if let Some((_, copy)) = index.and_then(|index| self.copies.get(&index)) {
+        if let Some((node, copy)) = index.and_then(|index| self.copies.get(&index)) {
             fixes.extend(quota::cover_shortfall(&self.cell.ledger, wanted, copy));
-            let node_kill = Some(*copy).filter(|copy| self.was_killed_by_node(copy));
-            fixes.extend(node_kill.and_then(|copy| memory::raise_request(wanted, copy, name)));
+            let was_killed = self.was_killed_by_node(copy);
+            let outgrown =
+                Outgrown::of(&self.cell.intent, &self.cell.view, *node).filter(|_| copy.band.is_prod());
+            if outgrown.is_some_and(|outgrown| !outgrown.can_leave(copy)) {
+                let lost_processes = copy.oom_kills.is_some_and(|kills| kills.cause == Cause::OomHost);
+                let suffers =
+                    was_killed || lost_processes || copy.sizing.shortfall == Some(Shortfall::NodeFull);
+                fixes.extend(
+                    outgrown.filter(|_| suffers).map(|outgrown| outgrown.fix(&wanted.key.owner, asker)),
+                );
+            } else if was_killed {
+                // A higher request helps only a task that can get it somewhere.
+                fixes.extend(memory::raise_request(wanted, copy, name));
+            }
         }
         fixes.sort_by_key(|fix| fix.cost);
         Why { obstacles, fixes, timed_out: !has_time() }

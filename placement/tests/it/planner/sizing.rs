@@ -7,7 +7,7 @@ use model::{
     obstacle::Infeasible,
     resources::{MEMORY, Resources},
     sizing::{Recommendation, Shortfall, Size},
-    task::State,
+    task::{Cause, Exit, State},
 };
 use serde_json::{Value, json};
 
@@ -131,6 +131,46 @@ fn a_database_that_outgrows_its_node_stays_and_its_neighbours_move_one_by_one() 
     world.settle();
     assert_eq!(world.spread("me", "web", "node").into_values().collect::<Vec<_>>(), [2, 2]);
     assert!(world.view.nodes[&NodeId(1)].tasks.contains_key(&world.key("me", "db", 0)));
+}
+
+/// Three databases that want 1.5 GiB each on a first node of 4 GiB, which has killed all of them.
+fn killed_databases(other_gib: u64, keys: &Value) -> World {
+    let mut world = World::new(&[("n1", 4, 4), ("n2", 4, 1), ("n3", 4, other_gib)]);
+    for name in ["a", "b", "c"] {
+        let mut keys = keys.clone();
+        keys["task.volumes"] = json!([{"name": "data", "path": "/data"}]);
+        world.submit("me", name, automatic(keys));
+        run_grown(&mut world, name, 0, 1300, 1536);
+        let key = world.key("me", name, 0);
+        let copy = world.node(1).tasks.get_mut(&key).unwrap();
+        copy.exit = Some(Exit { code: None, signal: Some(9), cause: Cause::OomHost });
+    }
+    world
+}
+
+fn commands(world: &World, name: &str, index: Option<u32>) -> Vec<String> {
+    let fixes = world.why("me", name, index).fixes;
+    fixes.into_iter().map(|fix| fix.command).filter(|command| !command.is_empty()).collect()
+}
+
+#[test]
+fn all_databases_on_an_outgrown_node_get_the_same_move_to_a_node_with_room() {
+    let world = killed_databases(4, &json!({}));
+    for (name, index) in [("a", None), ("b", Some(0)), ("c", None)] {
+        assert_eq!(commands(&world, name, index), ["covey volume move a/0 n3"]);
+    }
+}
+
+#[test]
+fn no_command_is_suggested_if_no_node_can_take_a_database() {
+    let mut draining = killed_databases(4, &json!({}));
+    draining.node(3).draining = true;
+    let small = killed_databases(1, &json!({}));
+    let forbidden = killed_databases(4, &json!({"require": ["node!=n3"]}));
+    for world in [draining, small, forbidden] {
+        assert_eq!(commands(&world, "a", None), Vec::<String>::new());
+        assert!(world.why("me", "a", None).fixes.iter().any(|fix| fix.text.contains("add a node")));
+    }
 }
 
 /// A node with room for two tasks, and two clients whose names sort before that of their database.

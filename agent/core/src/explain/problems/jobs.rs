@@ -3,7 +3,7 @@
 use api::{documents::mirrors::MirrorState, observe::summary::Condition};
 use ledger::{Ledger, UpdateState};
 use model::{
-    ids::JobKey,
+    ids::{JobKey, NodeId},
     job::Band,
     node::DETECTED_LABELS,
     obstacle::{Infeasible, Obstacle, resource_name},
@@ -12,7 +12,7 @@ use model::{
         Severity::{Broken, Waiting},
     },
     resources::{CPU, DISK, MEMORY},
-    task::{Cause, why_not_ready},
+    task::{Cause, Report, why_not_ready},
     time::Now,
     util::text::counted,
     volume::UnavailableVolume,
@@ -20,7 +20,7 @@ use model::{
 use placement::{
     timed::{BlockingRun, MAX_COUNTED_MISSES},
     view::{NodeStatus, View},
-    why::exact_amount,
+    why::{Outgrown, exact_amount},
 };
 
 use super::{FailedRun, Found};
@@ -133,6 +133,11 @@ fn unavailable_volume<'a>(task: &Counted<'a>) -> Option<&'a UnavailableVolume> {
         Infeasible::VolumeUnavailable(volume) => Some(&**volume),
         _ => None,
     })
+}
+
+/// Whether the copy's last run was killed because its node ran out of memory.
+fn was_killed_by_node(report: &Report) -> bool {
+    report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::OomHost)
 }
 
 /// Whether a node has recorded the task's repeated failures, and no run has settled since.
@@ -295,7 +300,11 @@ impl<'a> Job<'a> {
         // A copy counts from 0 after a move. The record on its earlier node still has the failures there.
         let failures = |task: &Counted<'_>| {
             let earlier = task.failure.filter(|record| !record.external).map(|record| record.count);
-            earlier.max(task.copy.map(|copy| copy.report.failures)).unwrap_or(0)
+            // A kill by the kernel on a full node is not the task's fault, so only its restarts show it.
+            let here = |report: &Report| {
+                report.failures.max(if was_killed_by_node(report) { report.restarts } else { 0 })
+            };
+            earlier.max(task.copy.map(|copy| here(copy.report))).unwrap_or(0)
         };
         let failed = self.census.tasks.iter().filter(|task| failures(task) >= MIN_FAILURES);
         let have_recovered = failed.filter_map(|task| task.copy).all(|copy| {
@@ -316,7 +325,14 @@ impl<'a> Job<'a> {
         found.problem.cause += &format!(" after {} failures", failures(task));
         found.problem.cause.extend(last.map(|last| format!("; the last run: {last}")));
         self.explain_failure(&mut found, task);
-        Some(found)
+        let copy = task.copy?;
+        let may_recur = !have_recovered || self.outgrown(copy.id).is_some();
+        let is_broken = copy.report.band.is_prod() && was_killed_by_node(copy.report) && may_recur;
+        Some(if is_broken { found.broken() } else { found })
+    }
+
+    fn outgrown(&self, node: NodeId) -> Option<Outgrown<'a>> {
+        Outgrown::of(self.census.intent(), self.view, node)
     }
 
     /// Adds the fixes for a task that has failed, and the run whose output is to be shown.
@@ -342,9 +358,16 @@ impl<'a> Job<'a> {
         found.failed = Some(FailedRun { node, run });
     }
 
-    /// After an OOM kill, adds the command that raises the memory limit, or says why there is none.
+    /// After an OOM kill, adds the command that raises the memory limit or relieves the node, or says why there is none.
     fn suggest_more_memory(&self, found: &mut Found, task: &Counted<'_>) {
-        match self.census.more_memory(task) {
+        let relief = || {
+            let copy = task.copy.filter(|copy| copy.report.band.is_prod())?;
+            let lost_processes = copy.report.oom_kills.is_some_and(|kills| kills.cause == Cause::OomHost);
+            let node = Some(copy.id).filter(|_| lost_processes || was_killed_by_node(copy.report))?;
+            let outgrown = self.outgrown(node).filter(|outgrown| !outgrown.can_leave(copy.report))?;
+            Some(outgrown.fix(&self.key.owner, ""))
+        };
+        match self.census.more_memory(task).or_else(relief) {
             Some(fix) if fix.command.is_empty() => found.problem.cause += &format!("; {}", fix.text),
             Some(fix) => found.fix(fix.command, fix.text),
             None => {}
