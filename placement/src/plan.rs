@@ -129,6 +129,7 @@ impl PlannedOffer {
             request: self.spec.request.clone(),
             ports: if is_host { self.spec.ports.len() as u32 } else { 0 },
             fixed_ports: container.container_ports.values().copied().filter(|_| is_host).collect(),
+            shares_gpus: self.spec.gpu_pool().is_some(),
             beside: self.beside,
             victims: self.victims.clone(),
             alloc: self.spec.alloc.as_ref().map(|alloc| alloc.generation),

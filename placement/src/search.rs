@@ -102,7 +102,11 @@ impl Nodes {
         let demand = self.table.task_demand(job.band, task, &spec.request);
         let shape = Shape {
             priority: job.priority,
-            demand: Demand { growth: expected_growth(&spec.sizing), ..demand },
+            demand: Demand {
+                growth: expected_growth(&spec.sizing),
+                gpu_pool: spec.gpu_pool().map(String::from),
+                ..demand
+            },
             image: digests.filter_map(|digest| self.table.digests.get(digest).copied()).collect(),
             require: job.constraints().map(|constraint| constraint.into_owned()).collect(),
             prefer: job.prefer.clone(),

@@ -4,6 +4,7 @@
 //! in a block is therefore a single `u64`. Any change to a row gives its block a new version. Cached results
 //! are tagged with that version, so they never need manual invalidation.
 
+mod gpu_pools;
 mod labels;
 mod reserved;
 mod room;
@@ -69,6 +70,8 @@ pub(crate) struct Demand {
     pub(crate) growth: u32,
     /// Resources that no node has.
     pub(crate) unknown: Resources,
+    /// The owner whose GPUs the task may share. Searches ignore this, because they look for free GPUs.
+    pub(crate) gpu_pool: Option<String>,
     /// Whether the task has a private network.
     pub(crate) needs_address: bool,
     /// The ports of the node that a task on the host network must have.
@@ -80,6 +83,8 @@ pub(crate) struct Released {
     /// The amounts by column and side.
     amounts: Vec<[i64; 2]>,
     ports: Vec<u16>,
+    /// The row's pools before the release.
+    gpu_pools: BTreeMap<String, u64>,
 }
 
 /// All nodes of a view.
@@ -130,6 +135,8 @@ pub(crate) struct Row {
     /// The sum of the `expected_growth` of its tasks.
     growth: u32,
     holders: Vec<Holder>,
+    /// The number of GPUs that each owner's stacks share.
+    gpu_pools: BTreeMap<String, u64>,
     /// What the row contributes to `Table::shares`.
     charges: Vec<Charge>,
     /// The room that is reserved for waiting tasks, by column. Empty if there is none.
@@ -331,6 +338,7 @@ impl Table {
         set(&mut self.blocks[block].expected, is_here && node.info.is_none());
         self.rows[row].is_predicted = node.allocations.predicted.is_some();
         self.read_images(row, node.info.as_ref().map_or(&BTreeSet::new(), |info| &info.images));
+        self.rows[row].gpu_pools = node.gpu_pools().held;
         self.read_holders(row, node);
         self.read_growth(row, node);
         self.read_network(row, node);
@@ -415,7 +423,10 @@ impl Table {
 
     /// Returns the first thing that the row lacks for the demand, as an obstacle.
     pub(crate) fn shortage(&self, row: usize, demand: &Demand) -> Option<Infeasible> {
-        let short = demand.asked().find(|(at, wanted)| self.columns[*at].free[demand.side][row] < *wanted);
+        let usable = |at: usize| {
+            self.columns[at].free[demand.side][row] + self.pooled(row, at, demand.gpu_pool.as_deref())
+        };
+        let short = demand.asked().find(|(at, wanted)| usable(*at) < *wanted);
         short
             .map(|(at, _)| self.insufficient(at, row, demand))
             .or_else(|| Table::absent(demand).next())
@@ -449,9 +460,12 @@ impl Table {
     pub(crate) fn allocate(&mut self, row: usize, demand: &Demand) {
         self.rows[row].host_ports.extend(&demand.fixed_ports);
         self.rows[row].growth += demand.growth;
+        let shared = self.join_pool(row, demand);
         self.change_free(row, |at, column| {
             let for_prod = demand.side == PROD || !column.is_reclaimable;
-            [-demand.amounts[at], if for_prod { -demand.amounts[at] } else { 0 }]
+            let taken =
+                demand.amounts[at] - shared.filter(|(gpus, _)| *gpus == at).map_or(0, |(_, count)| count);
+            [-taken, if for_prod { -taken } else { 0 }]
         });
     }
 
@@ -465,12 +479,15 @@ impl Table {
         let amounts: Vec<[i64; 2]> = released.collect();
         let ports = self.release_ports(row, host_ports(copy));
         self.change_free(row, |at, _| amounts[at]);
-        Released { amounts, ports }
+        let gpu_pools = self.rows[row].gpu_pools.clone();
+        self.leave_pool(row, copy);
+        Released { amounts, ports, gpu_pools }
     }
 
     /// Undoes `release`.
     pub(crate) fn undo_release(&mut self, row: usize, released: &Released) {
         self.rows[row].host_ports.extend(&released.ports);
+        self.rows[row].gpu_pools.clone_from(&released.gpu_pools);
         self.change_free(row, |at, _| released.amounts[at].map(|amount| -amount));
     }
 

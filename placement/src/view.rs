@@ -15,6 +15,7 @@ use std::{
 use ledger::{Holder, IndexName, Update};
 use model::{
     capacity::FreeCapacity,
+    gpu_pool::{GPU, GpuClaim, GpuPools},
     ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
     job::{
         Band, Kind,
@@ -273,6 +274,8 @@ pub struct OpenOffer {
     /// How many ports of the node the task needs. `fixed_ports` lists those whose numbers are already known.
     pub ports: u32,
     pub fixed_ports: Vec<u16>,
+    /// Whether the task joins its owner's pool of GPUs.
+    pub shares_gpus: bool,
     /// The generation of the copy beside which the task starts, if any.
     pub beside: Option<Generation>,
     /// The tasks that this offer preempts.
@@ -334,7 +337,21 @@ impl NodeView {
         let mut free = self.allocations.free_capacity(&info.capacity);
         self.offers.values().filter(|o| o.alloc.is_none()).for_each(|o| free.allocate(o.band, &o.request));
         self.sent_updates.values().for_each(|a| free.allocate(a.band, &a.added));
+        if info.capacity.get(GPU) > 0 {
+            self.gpu_pools().credit(&mut free, None);
+        }
         free
+    }
+
+    /// Returns the GPUs that the node's tasks and open offers share.
+    pub(crate) fn gpu_pools(&self) -> GpuPools {
+        let offers = self.offers.values().filter(|offer| offer.shares_gpus);
+        let offered = offers.map(|offer| GpuClaim {
+            owner: &offer.job.owner,
+            count: offer.request.get(GPU),
+            devices: &[],
+        });
+        GpuPools::new(self.tasks.values().filter_map(Report::gpu_claim).chain(offered))
     }
 
     /// Removes a copy and its bookkeeping. Offers and stops are kept, because they may concern a newer copy.

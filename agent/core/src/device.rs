@@ -1,4 +1,4 @@
-//! A device on a node: one unit of a countable resource, allocated exclusively to one task (docs/placement.md).
+//! A device on a node: one unit of a countable resource, allocated to one task or to a pool of tasks (docs/placement.md).
 
 use std::collections::BTreeMap;
 

@@ -14,6 +14,7 @@ pub mod ceilings;
 pub mod change;
 pub mod error;
 mod fix;
+pub mod gpu_pool;
 pub mod ids;
 pub mod image;
 pub mod job;

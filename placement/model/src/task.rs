@@ -318,6 +318,8 @@ pub struct Report {
     /// Whether the task uses its node's network, so that its `ports` are ports of the node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host_network: bool,
+    /// Set if the task shares GPUs with its owner's stacks. Lists the paths of its GPUs once it has them.
+    pub shared_gpus: Option<Vec<String>>,
     /// The task's address, which it has from its admission on. `None` without a private network.
     #[schemars(with = "Option<String>")]
     pub address: Option<Ipv4Addr>,
@@ -437,6 +439,7 @@ impl Report {
             alloc: spec.alloc.clone(),
             gang: spec.gang_report(gang::GangPhase::Preparing),
             host_network: spec.container.network.is_host(),
+            shared_gpus: spec.gpu_pool().map(|_| Vec::new()),
             ..Report::default()
         }
     }

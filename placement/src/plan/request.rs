@@ -275,8 +275,23 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The best place for one task.
+    /// The best place for one task. Sharing a GPU is worse than a free one, but better than a preemption.
     pub(super) fn best(&mut self, now: &mut JobProgress<'a>, nodes: &mut Nodes) -> Option<Place> {
+        let unshared = self.best_unshared(now, nodes);
+        if unshared.as_ref().is_some_and(|place| place.victims.is_empty()) {
+            return unshared;
+        }
+        for row in nodes.table.rows_with_pool(self.search.demand()) {
+            if self.mirror_obstacle(&nodes.table, row).is_none()
+                && let Some(place) = self.on_row(row, None, nodes)
+            {
+                return Some(place);
+            }
+        }
+        unshared
+    }
+
+    fn best_unshared(&mut self, now: &mut JobProgress<'a>, nodes: &mut Nodes) -> Option<Place> {
         now.spread.take_if(|(job, _)| job.spread != self.job.spread);
         // This check is cheaper than computing the spread of a large job.
         if now.spread.is_none() && !nodes.may_have_place(&mut self.search) {

@@ -6,13 +6,14 @@ use std::{
 };
 
 use model::{
+    gpu_pool::GPU,
     ids::Uid,
     job::{Band, Kind},
     preemption::{MAX_VICTIMS, Victim, may_preempt},
     task::{Report, State},
 };
 
-use super::{Column, Demand, NON_PROD, Table, bits, least, mask_of};
+use super::{Column, Demand, NON_PROD, Table, bits, gpu_pools::companions, least, mask_of};
 use crate::view::NodeView;
 
 /// The number of priority levels (below 50, 100, 150 and 200) for which the table sums the resources of
@@ -33,6 +34,8 @@ pub(super) struct Holder {
     is_up: bool,
     /// The resources that the task holds, by column.
     amounts: Vec<i64>,
+    /// The tasks that share the GPUs in `amounts`.
+    companions: Vec<Victim>,
 }
 
 /// The cost of a preemption, where lower is better. Victims that are stopping anyway do not count.
@@ -84,6 +87,10 @@ impl Table {
         let awaited = awaited.chain(node.offers.values().flat_map(|offer| &offer.victims));
         let awaited: BTreeSet<_> = awaited.map(|victim| (victim.key, victim.generation)).collect();
         let held = |copy: &Report, (at, column): (usize, &Column)| {
+            if copy.shared_gpus.is_some() && column.name == GPU {
+                return companions(node, copy)
+                    .map_or(0, |_| self.pooled(row, at, Some(copy.job.owner.as_str())));
+            }
             column.held_by(at, copy, self.rows[row].is_predicted)[NON_PROD]
         };
         let holder = |copy: &Report| Holder {
@@ -94,6 +101,7 @@ impl Table {
             is_leaving: node.is_leaving(copy) || awaited.contains(&(copy.key, copy.generation)),
             is_up: copy.state == State::Running && copy.healthy != Some(false),
             amounts: self.columns.iter().enumerate().map(|column| held(copy, column)).collect(),
+            companions: companions(node, copy).unwrap_or_default(),
         };
         let holders = copies().filter(|copy| may_preempt(u32::MAX, copy.band, copy.priority));
         self.rows[row].holders = holders.map(holder).collect();
@@ -272,7 +280,7 @@ impl Table {
                 missing => short.push((at, missing)),
             }
         }
-        let mut left = holders.filter(|h| may_preempt(priority, h.band, h.priority));
+        let mut left = holders.clone().filter(|h| may_preempt(priority, h.band, h.priority));
         let mut taken: Vec<&Holder> = Vec::new();
         while short.iter().any(|(_, missing)| *missing > 0) {
             let next = left.find(|h| short.iter().any(|(at, missing)| *missing > 0 && h.amounts[*at] > 0))?;
@@ -291,6 +299,13 @@ impl Table {
             if short.iter().all(|(at, missing)| missing + taken[position].amounts[*at] <= 0) {
                 let spared = taken.remove(position);
                 short.iter_mut().for_each(|(at, missing)| *missing += spared.amounts[*at]);
+            }
+        }
+        if short.iter().any(|(at, _)| self.columns[*at].name == GPU) {
+            let sharing: Vec<Victim> = taken.iter().flat_map(|holder| &holder.companions).copied().collect();
+            taken.retain(|holder| !sharing.contains(&holder.victim));
+            for victim in sharing {
+                taken.insert(0, holders.clone().find(|holder| holder.victim == victim)?);
             }
         }
         let victims = taken.iter().filter(|holder| !holder.is_leaving).count() as u16;

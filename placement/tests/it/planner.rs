@@ -6,6 +6,7 @@ pub(crate) mod contention;
 pub(crate) mod fairness;
 pub(crate) mod freeze;
 pub(crate) mod gang_attempts;
+pub(crate) mod gpu_pools;
 pub(crate) mod kept_state;
 pub(crate) mod network;
 pub(crate) mod node_avoidance;

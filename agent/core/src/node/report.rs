@@ -306,6 +306,7 @@ impl Task {
             address: self.address().map(|address| address.ip),
             other_address: None,
             host_network: record.spec.container.network.is_host(),
+            shared_gpus: record.spec.gpu_pool().map(|_| record.devices.clone()),
             restarts: record.restarts,
             earlier_restarts: record.earlier_restarts,
             restart_at: record.restart_at,

@@ -113,6 +113,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     error::Refusal,
+    gpu_pool::{GPU, GpuClaim, GpuPools},
     ids::TaskKey,
     job::{Band, Kind, container::Network},
     network::NodeNetwork,
@@ -220,8 +221,12 @@ impl NodeCore {
         for (name, wanted) in
             task.record.spec.request.countable().filter(|(name, _)| self.device_resources.contains(*name))
         {
-            let mut free =
-                self.config.devices.iter().filter(|device| device.resource == name).filter(is_free);
+            let mut free: Vec<&Device> =
+                self.config.devices.iter().filter(|device| device.resource == name).filter(is_free).collect();
+            if let Some(owner) = task.record.spec.gpu_pool() {
+                free = self.gpus_for_pool(owner, free);
+            }
+            let mut free = free.into_iter();
             for _ in 0..wanted {
                 let gone = || Refusal::failed(format!("the node has no free {name} any more"));
                 paths.push(free.next().ok_or_else(gone)?.path.clone());
@@ -231,9 +236,40 @@ impl NodeCore {
             let text = format!("has {}", paths.join(", "));
             task.record.devices = paths;
             task.unsaved = true;
+            // The placer counts the GPUs of a pool by their paths.
+            self.dirty.extend((task.accepting.is_none() && task.gpu_claim().is_some()).then_some(copy.key));
             self.record_event(copy, "devices", text);
         }
         Ok(())
+    }
+
+    /// Returns the GPUs that a task of an owner's pool may get, best first. A `free` GPU is better than a shared one,
+    /// unless another task was admitted for it.
+    fn gpus_for_pool<'a>(&'a self, owner: &str, mut free: Vec<&'a Device>) -> Vec<&'a Device> {
+        let claims = self.gpu_claims(&[]);
+        let users = |device: &Device| {
+            claims
+                .values()
+                .filter(|claim| claim.owner == owner && claim.devices.contains(&device.path))
+                .count()
+        };
+        let mut shared: Vec<&Device> =
+            self.config.devices.iter().filter(|device| users(device) > 0).collect();
+        shared.sort_by_key(|device| users(device));
+        let mut room = self.allocations().free_capacity(&self.config.node.capacity);
+        GpuPools::new(claims.values().copied()).credit(&mut room, Some(owner));
+        let spare = (room.available(Band::Production, GPU) as usize).saturating_sub(shared.len());
+        let promised = free.split_off(spare.min(free.len()));
+        [free, shared, promised].concat()
+    }
+}
+
+impl Task {
+    /// Returns what the task needs of its owner's pool of GPUs now.
+    pub(crate) fn gpu_claim(&self) -> Option<GpuClaim<'_>> {
+        let spec = &self.record.spec;
+        let owner = spec.gpu_pool().filter(|_| self.is_allocated())?;
+        Some(GpuClaim { owner, count: spec.request.get(GPU), devices: &self.record.devices })
     }
 }
 

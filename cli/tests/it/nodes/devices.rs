@@ -58,4 +58,18 @@ fn each_task_has_its_own_device_also_after_restarts_and_losses() {
 
     node.run_job(&format!("priority = 199\n{}", job("urgent", 1, 2)));
     assert_eq!(seen(node.task("urgent/0")), [0, 1]);
+
+    // The tasks of a stack share the GPU that a job file has left.
+    node.covey(&["stop", "train"]);
+    node.covey(&["stop", "urgent"]);
+    node.run_job(&job("alone", 1, 1));
+    let alone = seen(node.until("alone/0", |task| task["state"] == "running"));
+    for service in ["llm", "speech"] {
+        node.run_job(&format!("stack = 'ai'\n{}", job(service, 1, 1)));
+    }
+    let running = |task: &str| seen(node.until(task, |task| task["state"] == "running"));
+    assert_eq!(["llm/0", "speech/0"].map(running), [[1 - alone[0]], [1 - alone[0]]]);
+
+    node.run_job(&format!("priority = 199\n{}", job("both", 1, 2)));
+    assert_eq!(running("both/0"), [0, 1]);
 }

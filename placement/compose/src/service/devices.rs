@@ -64,11 +64,14 @@ impl Service<'_> {
             return;
         }
         self.set(&["task", "resources", resource], count, at);
-        let devices = if resource == "gpu" { "GPUs".to_owned() } else { format!("`{resource}` devices") };
-        self.remark_that_it(
-            at,
-            &format!("gets exclusive use of {count} of a node's {devices}, chosen by covey"),
-        );
+        let remark = if resource == "gpu" {
+            format!(
+                "gets {count} of a node's GPUs, chosen by covey; if none is free, it shares with your other services"
+            )
+        } else {
+            format!("gets exclusive use of {count} of a node's `{resource}` devices, chosen by covey")
+        };
+        self.remark_that_it(at, &remark);
     }
 
     fn device(&mut self, item: &Node) -> Result {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     capacity::FreeCapacity,
+    gpu_pool::{GpuClaim, GpuPools},
     ids::JobKey,
     node::Allocations,
     obstacle::shortage_text,
@@ -29,15 +30,23 @@ use crate::{
 const MAX_VICTIM_GRACE_MS: u64 = 30_000;
 
 type PortNumbers = BTreeMap<String, u16>;
+type GpuClaims<'a> = BTreeMap<CopyId, GpuClaim<'a>>;
 
 fn copy_of(victim: &Victim) -> CopyId {
     CopyId { key: victim.key, generation: victim.generation }
 }
 
-/// Returns the free capacity after the `leaving` allocations are released.
-fn free_without(free: &FreeCapacity, leaving: &Allocations) -> FreeCapacity {
+/// Returns what is free for `spec` after the `leaving` allocations are released. `staying` are the tasks that still
+/// share GPUs then.
+fn free_without(
+    free: &FreeCapacity,
+    leaving: &Allocations,
+    staying: &GpuClaims<'_>,
+    spec: &TaskSpec,
+) -> FreeCapacity {
     let mut free = free.clone();
     leaving.bands.iter().for_each(|(band, sums)| free.release(*band, &sums.request, &sums.reservation));
+    GpuPools::new(staying.values().copied()).credit(&mut free, spec.gpu_pool());
     free
 }
 
@@ -87,12 +96,13 @@ impl NodeCore {
         let free = self.allocations().free_capacity(&self.config.node.capacity);
         let candidates = self.candidates(spec, named);
         let reserved = free.reserved_from(spec.band).map(|(name, _)| (name, spec.request.get(name), 0));
-        let short = free_without(&free, &self.held_by(&candidates)).first_shortage(spec.band, &spec.request);
+        let room = free_without(&free, &self.held_by(&candidates), &self.gpu_claims(&candidates), spec);
+        let short = room.first_shortage(spec.band, &spec.request);
         if let Some((resource, wanted, free)) = reserved.or(short) {
             return Err(OfferRefusal::Short { resource: resource.to_string(), wanted, free });
         }
         let ports = self.allocate_ports(spec, &candidates)?;
-        let victims = self.required_victims(spec, &ports, &free, &candidates).unwrap_or(candidates);
+        let victims = self.required_victims(spec, None, &ports, &free, &candidates).unwrap_or(candidates);
         let shortage = match free.first_shortage(spec.band, &spec.request) {
             _ if victims.is_empty() => return Ok((ports, None)),
             Some((resource, wanted, free)) => shortage_text(resource, wanted, free),
@@ -152,6 +162,14 @@ impl NodeCore {
         held
     }
 
+    /// Returns the claims of the tasks that share GPUs, apart from `leaving`.
+    pub(crate) fn gpu_claims(&self, leaving: &[Victim]) -> BTreeMap<CopyId, GpuClaim<'_>> {
+        let mut claims: GpuClaims<'_> =
+            self.tasks.iter().filter_map(|(copy, task)| Some((*copy, task.gpu_claim()?))).collect();
+        claims.retain(|copy, _| leaving.iter().all(|victim| copy_of(victim) != *copy));
+        claims
+    }
+
     /// Returns the ports of a task. On the host network, those without a number get free ones. If there are too
     /// few, the task also takes the ports of the first candidates.
     fn allocate_ports(
@@ -186,18 +204,21 @@ impl NodeCore {
     }
 
     /// Returns the candidates that must be preempted, sparing as many as possible from the end of the list.
-    /// Returns `None` if even all of them would not be enough.
+    /// Returns `None` if even all of them would not be enough. `own` is the task's copy, if it was accepted already.
     fn required_victims(
         &self,
         spec: &TaskSpec,
+        own: Option<CopyId>,
         ports: &PortNumbers,
         free: &FreeCapacity,
         candidates: &[Victim],
     ) -> Option<Vec<Victim>> {
-        let fits = |leaving: &Allocations| {
-            free_without(free, leaving).first_shortage(spec.band, &spec.request).is_none()
+        let fits = |leaving: &Allocations, staying: &GpuClaims<'_>| {
+            free_without(free, leaving, staying, spec).first_shortage(spec.band, &spec.request).is_none()
         };
-        let mut leaving = Some(self.held_by(candidates)).filter(fits)?;
+        let mut staying = self.gpu_claims(candidates);
+        staying.retain(|copy, _| Some(*copy) != own);
+        let mut leaving = Some(self.held_by(candidates)).filter(|leaving| fits(leaving, &staying))?;
         let mut needed = Vec::new();
         for victim in candidates.iter().rev() {
             let Some(task) = self.present(victim) else { continue };
@@ -207,7 +228,9 @@ impl NodeCore {
             let has_its_port = spec.container.network.is_host()
                 && task.record.host_ports().any(|port| ports.values().any(|own| *own == port));
             leaving.remove(band, &held, &reservation);
-            if has_its_port || !fits(&leaving) {
+            staying.extend(task.gpu_claim().map(|claim| (copy_of(victim), claim)));
+            if has_its_port || !fits(&leaving, &staying) {
+                staying.remove(&copy_of(victim));
                 leaving.add(band, &held, &reservation);
                 needed.push(*victim);
             }
@@ -274,7 +297,8 @@ impl NodeCore {
         free.release(spec.band, &spec.request, &spec.request);
         let candidates = self.candidates(spec, &present);
         let all_allowed = present.iter().all(|v| candidates.iter().any(|c| copy_of(c) == copy_of(v)));
-        self.required_victims(spec, ports, &free, &candidates).filter(|_| all_allowed).unwrap_or(present)
+        let own = Some(task.record.copy_id());
+        self.required_victims(spec, own, ports, &free, &candidates).filter(|_| all_allowed).unwrap_or(present)
     }
 
     fn set_victims(&mut self, copy: CopyId, victims: Vec<Victim>) {
