@@ -240,6 +240,8 @@ pub(crate) async fn examine_with(
         disk: disk(examiner),
         flush_ms: u64::try_from(cell.ledger.flush_time().as_millis()).ok(),
         min_free_disk,
+        disk_forecast: examiner.node.read(|core| core.disk_forecast()).await.flatten(),
+        disk_fillers: examiner.node.read(|core| core.disk_fillers()).await.unwrap_or_default(),
         disk_failed,
         slow,
         certificate_begins_ms: certificate.map(|(from, _)| from),

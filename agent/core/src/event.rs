@@ -22,7 +22,7 @@ use model::{
         symptom::{Symptom, SymptomKind},
     },
 };
-use wire::{FromAgent, Hello, SessionId, ToAgent, Welcome};
+use wire::{FromAgent, Hello, SessionId, ToAgent, Welcome, diagnosis::DiskForecast};
 
 use crate::{
     device::Device,
@@ -133,6 +133,12 @@ pub enum Event {
     /// Free space on the data directory's disk fell below this minimum, in bytes. `None` means that it has
     /// recovered.
     DiskPressure(Option<u64>),
+    /// The free space on that disk has changed noticeably, or its forecast has.
+    DiskMeasured {
+        free_bytes: u64,
+        forecast: Option<DiskForecast>,
+    },
+    DiskFilled(Filler),
     /// The data directory's disk rejects all writes, with this error. A full disk has not failed (PROTOCOL failed-disk).
     DiskFailed(String),
     /// The node received signed proof that it was removed from its cell.
@@ -198,6 +204,17 @@ pub struct Eviction {
     pub used_bytes: u64,
     /// A user-facing explanation.
     pub reason: String,
+}
+
+/// A run of any band must end, because it is about to fill the node's disk or has just filled it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Filler {
+    pub run: RunId,
+    pub free_bytes: u64,
+    /// The free space that the disk needs before the task starts again.
+    pub room_bytes: u64,
+    /// Most of the growth is in volumes, so stopping the task does not free it.
+    pub is_in_volumes: bool,
 }
 
 /// What is to blame for a failure, which determines whether a retry can help.

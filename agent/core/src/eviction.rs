@@ -2,6 +2,7 @@
 //! Readings in, decisions out. The loops that read the machine are in the agent (`agent/node/src/eviction`).
 
 pub mod cpu_throttle;
+pub mod disk_growth;
 pub mod disk_pressure;
 pub mod disk_victims;
 pub mod io_throttle;

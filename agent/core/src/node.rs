@@ -41,7 +41,10 @@ use model::{
     task::{Cause, Exit, ResourcePressure, State},
     time::Now,
 };
-use wire::{AgentReport, PlacerCommand, ToAgent, diagnosis::NodeWarning};
+use wire::{
+    AgentReport, PlacerCommand, ToAgent,
+    diagnosis::{DiskForecast, NodeWarning},
+};
 
 use self::{
     resources::{
@@ -125,6 +128,9 @@ pub struct NodeCore {
     free_memory: Option<u64>,
     /// The minimum free disk space in bytes. Set only while the disk is below it.
     min_free_disk: Option<u64>,
+    /// Free disk space in bytes, from the last event.
+    free_disk: u64,
+    disk_forecast: Option<DiskForecast>,
     /// Monotonic time at which each failure record of the node expires.
     failures_expire: BTreeMap<TaskKey, u64>,
     estimation: Estimation,
@@ -171,6 +177,8 @@ impl NodeCore {
             node_changed: false,
             free_memory: None,
             min_free_disk: None,
+            free_disk: 0,
+            disk_forecast: None,
             failures_expire: BTreeMap::new(),
             estimation: Estimation::new(config.estimator.take()),
             vacancies: BTreeMap::new(),
@@ -232,6 +240,11 @@ impl NodeCore {
             Event::Evict(eviction) => self.on_evict(eviction),
             Event::FreeMemory { bytes: memory } => self.on_free(memory),
             Event::DiskPressure(kept) => self.on_disk_short(kept),
+            Event::DiskMeasured { free_bytes, forecast } => {
+                self.free_disk = free_bytes;
+                self.disk_forecast = forecast;
+            }
+            Event::DiskFilled(filler) => self.on_disk_filled(filler),
             Event::DiskFailed(error) => self.on_disk_failed(&error),
             Event::NodeRemoved => self.on_node_removed(),
             Event::StopHere { copies, reason } => self.give_up_all(copies, &reason),

@@ -98,6 +98,8 @@ pub struct TaskRecord {
     pub idle_run: Option<u32>,
     /// Set while each run passes its writable layer on to the next run.
     pub kept_files: Option<KeptFiles>,
+    /// Set if the node has ever stopped this copy for filling the disk.
+    pub disk_stop: Option<Box<DiskStop>>,
     /// For a sidecar, the id of the main task's run beside which its latest run starts.
     pub main_run: Option<String>,
     /// Set if this copy was started as a successor beside an older copy (PROTOCOL successor-trial).
@@ -150,6 +152,19 @@ pub struct KeptFiles {
     pub version: Version,
     /// How many runs and starts in a row have failed with the files.
     pub failures: u32,
+}
+
+/// The last time that a task was stopped for filling the disk.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskStop {
+    /// The length of its pause, and the wall time at which the pause ends.
+    pub pause_ms: u64,
+    pub until_ms: u64,
+    /// The free space that the disk needs before the task starts again.
+    pub room_bytes: u64,
+    /// The explanation for users. `None` once the task may run again.
+    pub reason: Option<String>,
 }
 
 /// What became of a successor that was started beside an older copy.

@@ -7,6 +7,7 @@
 
 pub mod disk;
 pub mod io;
+mod fillers;
 pub mod memory;
 pub mod signals;
 

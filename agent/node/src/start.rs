@@ -40,7 +40,7 @@ pub struct Parts {
 }
 
 /// Starts the loops that maintain volumes, record usage, evict tasks and watch the machine. The event loop must have been
-/// started. The disk evictor calls `request_self_check` when a disk shortage begins or ends.
+/// started. The disk evictor calls `request_self_check` when a problem with disk space begins or ends.
 pub fn start(
     supervisor: &Supervisor,
     handles: &Handles,

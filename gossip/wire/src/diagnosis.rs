@@ -15,6 +15,15 @@ use serde::{Deserialize, Serialize};
 
 pub use api::documents::node::Orphan;
 
+/// When a node's disk will be full at its current rate.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DiskForecast {
+    pub left_ms: u64,
+    /// The task that has grown most, as `OWNER/JOB/INDEX`, if tasks are the cause.
+    pub grower: Option<String>,
+}
+
 /// The diagnosis of one node.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -51,6 +60,11 @@ pub struct NodeDiagnosis {
     /// The number of bytes that must stay free. Only set under disk pressure, when the node refuses and
     /// evicts batch and free tasks.
     pub min_free_disk: Option<u64>,
+    /// Set while the disk steadily loses space.
+    pub disk_forecast: Option<DiskForecast>,
+    /// The first few production tasks that are stopped because they were filling the disk, as `OWNER/JOB/INDEX`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disk_fillers: Vec<String>,
     /// Whether the disk with the data directory has failed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_failed: bool,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CString;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use nix::dir::{Dir, Type};
@@ -34,8 +34,6 @@ pub fn used(dirs: &[&Path]) -> u64 {
 /// Disk usage in bytes of the deleted files of a container's root file system that these processes keep open. [`used`] cannot
 /// find them. Files that are only mapped, and those in volumes, do not count.
 pub fn used_by_deleted(pids: &BTreeSet<i32>) -> u64 {
-    let tables = pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok());
-    let descriptors = tables.flatten().flatten().take(MAX_DESCRIPTORS).map(|entry| entry.path());
     // Check the name first. The other calls go to the file's file system, which could be an unresponsive
     // server.
     let is_deleted = |fd: &Path| {
@@ -43,11 +41,44 @@ pub fn used_by_deleted(pids: &BTreeSet<i32>) -> u64 {
             && statfs(fd).is_ok_and(|of| of.filesystem_type() == OVERLAYFS_SUPER_MAGIC)
     };
     let mut seen = BTreeSet::new();
-    let files = descriptors.filter(|fd| is_deleted(fd)).filter_map(|fd| fs::metadata(fd).ok());
+    let files = descriptors(pids).filter(|fd| is_deleted(fd)).filter_map(|fd| fs::metadata(fd).ok());
     files
         .filter(|file| file.nlink() == 0 && seen.insert((file.dev(), file.ino())))
         .map(|file| file.blocks() * 512)
         .sum()
+}
+
+/// The disk usage of open files, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct OpenFiles {
+    pub all: u64,
+    /// The part that [`used`] cannot find.
+    pub deleted: u64,
+}
+
+/// Measures the files that these processes keep open below `mounts`, which are paths in their container. Deleted files on
+/// `device` count wherever they were.
+pub fn open_in_volumes(pids: &BTreeSet<i32>, mounts: &[&Path], device: Option<u64>) -> OpenFiles {
+    let mut open = OpenFiles::default();
+    let mut seen = BTreeSet::new();
+    for fd in descriptors(pids) {
+        let Ok(name) = fs::read_link(&fd) else { continue };
+        let is_in_volume = mounts.iter().any(|mount| name.starts_with(mount));
+        if (is_in_volume || name.as_os_str().as_bytes().ends_with(b" (deleted)"))
+            && let Ok(file) = fs::metadata(&fd)
+            && (is_in_volume || Some(file.dev()) == device)
+            && seen.insert((file.dev(), file.ino()))
+        {
+            open.all += file.blocks() * 512;
+            open.deleted += if file.nlink() == 0 { file.blocks() * 512 } else { 0 };
+        }
+    }
+    open
+}
+
+fn descriptors(pids: &BTreeSet<i32>) -> impl Iterator<Item = PathBuf> {
+    let tables = pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok());
+    tables.flatten().flatten().take(MAX_DESCRIPTORS).map(|entry| entry.path())
 }
 
 /// Free space of the file system of `path`, in bytes. A cheap way to notice a change before walking a tree.

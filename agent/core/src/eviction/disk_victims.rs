@@ -3,7 +3,8 @@
 //!
 //! An eviction frees only a task's writable layer and its log. If volumes or other programs fill the disk,
 //! stopping tasks does not help, and leaves their owners with no way to clean up. Tasks are therefore evicted
-//! only if that ends the shortage, starting with those that are writing.
+//! only if that ends the shortage, starting with those that are writing. `disk_growth` finds the tasks
+//! that must stop even if that frees nothing.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 

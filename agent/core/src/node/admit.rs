@@ -91,6 +91,7 @@ impl NodeCore {
             interrupted_run: None,
             idle_run: None,
             kept_files: None,
+            disk_stop: None,
             main_run: None,
             watched: false,
             machine_lost: false,

@@ -184,7 +184,10 @@ impl NodeCore {
         debug_assert!(task.run.is_none(), "a task has at most one run");
         debug_assert!(task.record.outcome.is_none(), "a task that has ended never starts again");
         debug_assert!(task.writing.is_none(), "no run starts while the task's record is being written");
-        if self.now.mono_ms < task.not_before || self.waits_for_capacity(copy) {
+        if self.now.mono_ms < task.not_before
+            || self.waits_for_disk_room(copy)
+            || self.waits_for_capacity(copy)
+        {
             return;
         }
         let Some(task) = self.tasks.get(&copy) else { return };

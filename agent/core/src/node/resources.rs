@@ -1,5 +1,6 @@
 //! How a node accounts for its resources, allocates them to tasks, and takes them away again.
 
+pub mod disk_fill;
 pub(crate) mod estimate;
 pub(crate) mod evict;
 pub mod history;

@@ -360,7 +360,7 @@ impl NodeCore {
             };
             return self.end_with(copy, State::Failed, Some(reason));
         }
-        let pause = task.back_off(ran_ms, fault);
+        let pause = task.back_off(ran_ms, fault).max(task.disk_pause_ms());
         task.schedule_restart(now.mono_ms + pause);
         let times = task.failures;
         self.remember_failure(copy, fault, why);

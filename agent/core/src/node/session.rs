@@ -270,6 +270,7 @@ impl NodeCore {
             return;
         }
         record.restart_at = at;
+        record.disk_stop = None;
         task.failures = 0;
         task.reset_failures();
         task.unsaved = true;

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use agent_core::{
-    event::{Action, ContainerExit, Event, RunEvent, RunId, StoreChange},
+    event::{Action, ContainerExit, Event, Filler, RunEvent, RunId, StoreChange},
     node::{NodeConfig, NodeCore},
     record::TaskRecord,
 };
 use model::{
     ids::{NodeId, Version},
+    job::Band,
     time::Now,
 };
 use wire::{Hello, Offer, PlacerCommand, SessionId, ToAgent, Welcome};
@@ -27,6 +28,10 @@ struct Node {
 
 impl Node {
     fn running(stack: Option<&str>) -> Node {
+        Node::running_in(offered(&[]).band, stack)
+    }
+
+    fn running_in(band: Band, stack: Option<&str>) -> Node {
         let mut node = Node {
             core: NodeCore::new(config()),
             now: Now { mono_ms: 0, wall_ms: 1_000_000 },
@@ -43,6 +48,7 @@ impl Node {
         };
         node.handle(Event::Hello { hello, nonce: 2 });
         let mut spec = offered(&[]);
+        spec.band = band;
         spec.container.stack = stack.map(str::to_owned);
         let offer = Offer::new(node.run.key, node.run.generation, Version { cell: 1, number: 1 }, spec);
         let command = PlacerCommand::Offer(Box::new(offer));
@@ -88,6 +94,18 @@ impl Node {
         self.handle(Event::Run { run: self.run, event: RunEvent::Exited(exit) });
     }
 
+    fn wait(&mut self, ms: u64) {
+        self.now.mono_ms += ms;
+        self.now.wall_ms += ms;
+        self.handle(Event::TimerFired);
+    }
+
+    fn fill_disk(&mut self) {
+        let filler = Filler { run: self.run, free_bytes: 0, room_bytes: 800, is_in_volumes: false };
+        self.handle(Event::DiskFilled(filler));
+        self.exit(137);
+    }
+
     fn restart_after(&mut self, code: i32) {
         self.exit(code);
         self.now.mono_ms += 61_000;
@@ -103,6 +121,28 @@ fn a_task_of_a_stack_keeps_its_files_until_it_has_failed_three_times_in_a_row() 
         node.restart_after(code);
     }
     assert_eq!(node.starts, [false, true, true, true, true, true, false, true]);
+}
+
+#[test]
+fn a_task_that_fills_the_disk_loses_its_files_and_waits_for_room_and_a_growing_pause() {
+    let mut node = Node::running_in(Band::Production, Some("shop"));
+    node.fill_disk();
+    assert!(node.record.as_ref().unwrap().disk_stop.is_some(), "the next agent keeps it stopped");
+    node.handle(Event::DiskMeasured { free_bytes: 799, forecast: None });
+    node.wait(600_000);
+    assert_eq!(node.starts, [false]);
+    assert_eq!(node.core.disk_fillers(), ["ann/web/0"]);
+
+    node.handle(Event::DiskMeasured { free_bytes: 800, forecast: None });
+    node.wait(2_000);
+    assert_eq!(node.starts, [false, false]);
+    assert!(node.core.disk_fillers().is_empty());
+
+    node.fill_disk();
+    node.wait(119_000);
+    assert_eq!(node.starts.len(), 2);
+    node.wait(1_000);
+    assert_eq!(node.starts.len(), 3);
 }
 
 #[test]

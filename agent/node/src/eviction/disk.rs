@@ -1,5 +1,6 @@
 //! The disk evictor: frees disk before production or the agent's own records find it full. It deletes history, unused images and
-//! old logs first, then evicts batch and free tasks if that frees enough.
+//! old logs first, then evicts batch and free tasks if that frees enough. A task of any band that is filling the disk is
+//! stopped by `fillers`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +10,7 @@ use std::{
 };
 
 use agent_core::{
-    event::Event,
+    event::{Event, RunId},
     eviction::{
         disk_pressure::DiskPressure,
         disk_victims::{DiskUsage, DiskVictims},
@@ -22,7 +23,7 @@ use host::{clock, sweeps::Sweeps, ticks::tick};
 use oci::bundle::Bundle;
 use tokio::task::spawn_blocking;
 
-use super::Snapshots;
+use super::{Snapshots, fillers::Fillers};
 use crate::{
     machine::{cgroup_band, disk, is_disk_short},
     runner::{Containers, Storage},
@@ -38,10 +39,12 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(10);
 /// The time limit for measuring all tasks' directories. Tasks that are not reached in time keep their last
 /// measurement.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long no task is evicted after a filler was stopped, because deleting its files may end the shortage.
+const FILLER_DELETE_TIME: Duration = Duration::from_secs(5);
 /// A task that has written fewer bytes than this is not worth evicting.
 const MIN_WRITTEN: u64 = 1 << 20;
 
-/// Runs until the node's loop ends. `changed` is called when a disk shortage begins or ends.
+/// Runs until the node's loop ends. `changed` is called when a problem with disk space begins or ends.
 pub async fn run(
     containers: Arc<Containers>,
     tasks: Snapshots,
@@ -51,8 +54,17 @@ pub async fn run(
 ) {
     let mut pressure = DiskPressure::default();
     let victims = DiskVictims::default();
-    let mut evictor =
-        DiskEvictor { containers, tasks, node, history, victims, walks: Sweeps::default(), collected: None };
+    let mut evictor = DiskEvictor {
+        containers,
+        tasks,
+        node,
+        history,
+        victims,
+        walks: Sweeps::default(),
+        collected: None,
+        filler_stopped: None,
+    };
+    let mut fillers = Fillers::default();
     let mut reported = false;
     let mut pause = Duration::from_millis(0);
     loop {
@@ -72,6 +84,14 @@ pub async fn run(
             evictor.node.tell(Event::DiskPressure(reported.then(|| disk.min_free())));
             changed();
         }
+        let runs = evictor.runs();
+        let outcome = fillers.check(&evictor.containers, &evictor.node, runs, disk).await;
+        if outcome.has_stopped_tasks {
+            evictor.filler_stopped = Some(Instant::now());
+        }
+        if outcome.has_stopped_tasks || outcome.has_new_trend {
+            changed();
+        }
         if let Some(shortage) = &step.shortage {
             evictor.relieve(shortage).await;
         }
@@ -89,9 +109,16 @@ struct DiskEvictor {
     /// When the last cleanup ran, and whether the disk was still short afterwards. If it was not, the cleanup
     /// may have left deletable files.
     collected: Option<(Instant, bool)>,
+    filler_stopped: Option<Instant>,
 }
 
 impl DiskEvictor {
+    fn runs(&self) -> BTreeSet<RunId> {
+        let tasks = self.tasks.borrow();
+        let protected = tasks.protected.iter().map(|task| task.run);
+        protected.chain(tasks.preemptible.iter().map(|task| task.run)).collect()
+    }
+
     async fn relieve(&mut self, shortage: &Shortage) {
         let bundles = self.containers.bundles.clone();
         if self.victims.forget_deleted(|run| bundles.join(run.to_string()).exists()) {
@@ -121,6 +148,9 @@ impl DiskEvictor {
             if !is_short {
                 return;
             }
+        }
+        if self.filler_stopped.is_some_and(|at| at.elapsed() < FILLER_DELETE_TIME) {
+            return;
         }
         let mut candidates: Vec<Candidate> =
             self.tasks.borrow().preemptible.iter().map(|task| task.disk_candidate()).collect();
@@ -180,7 +210,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::fs;
 
-    use agent_core::event::RunId;
     use model::job::Band;
 
     use super::*;

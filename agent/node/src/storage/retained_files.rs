@@ -219,7 +219,7 @@ impl RetainedFiles {
 
     /// A tenant's layer only loses its link here. The maintenance of their pool then deletes it, so that no other
     /// owner waits for that.
-    fn delete(&self, run: RunId) -> Result<(), DirError> {
+    pub(crate) fn delete(&self, run: RunId) -> Result<(), DirError> {
         let dir = self.root.join(run.to_string());
         let lock = self.deleting.get(&run.to_string(), Mutex::default);
         let _alone = locked(&lock);

@@ -97,7 +97,7 @@ pub(crate) fn describe_exit(exit: Option<&Exit>) -> Option<String> {
         Cause::Reclaimed => "evicted because the node needed its resources for other tasks",
         Cause::OomHost => "the machine ran out of memory",
         Cause::Preempted => "preempted by a task of higher priority",
-        Cause::Disk => "disk limit reached",
+        Cause::Disk => "used too much disk",
         Cause::NodeLost => "its lease has ended",
         Cause::Shutdown => "its machine was shut down",
         Cause::ShimLost => "exit status unknown: its machine went down, or its shim was killed",

@@ -204,6 +204,44 @@ fn files_in_the_volume_of_a_stopped_task_can_be_deleted_on_a_full_disk() {
     assert!(deleted.status.success() && !dump.exists(), "{deleted:?}");
 }
 
+#[testing::needs(root, tools)]
+#[test]
+fn a_production_task_that_takes_all_space_at_once_is_stopped_and_loses_only_its_layer() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Disk::mount(&dir.path().join("data"), 3 << 10);
+    let node = Node::start_in(dir, "cpu=4,memory=1GiB");
+    node.run_job(&job("large", "production"));
+    node.run_job(&format!("{}volumes = [{{ name = 'data', path = '/data' }}]\n", job("app", "production")));
+    let precious = dir_of(&node).join("volumes/root/app/0/data/precious");
+    fs::write(&precious, "kept").unwrap();
+    let large = writes(&node, &disk, "large", 1000);
+    sleep(Duration::from_secs(3));
+
+    // The process joins the task's cgroups, because the node does not measure a task that has used no CPU.
+    let pid = node.task("app/0")["pid"].to_string();
+    let script = r#"
+        while IFS=: read -r _ controllers path; do
+            case $controllers in *cpuacct*|"") echo $$ > "/sys/fs/cgroup/$controllers$path/cgroup.procs";; esac
+        done < /proc/$0/cgroup
+        exec 3> /proc/$0/root/fill
+        for step in 67108864 4194304 262144 4096; do
+            while fallocate -o $(stat -Lc %s /dev/fd/3) -l $step /dev/fd/3; do :; done
+        done"#;
+    // The node may kill it before it ends.
+    Command::new("sh").args(["-c", script, &pid]).output().unwrap();
+    let began = Instant::now();
+    let stopped = node.until("app/0", |task| task["exit"]["cause"] == "disk");
+    waits_for(|| disk.has().0 > 1000 * MIB);
+    eprintln!("room after {:?}", began.elapsed());
+
+    assert!(stopped["reason"].as_str().unwrap().contains("its writable layer is deleted"), "{stopped}");
+    assert_eq!(fs::read_to_string(&precious).unwrap(), "kept");
+    let why = || String::from_utf8_lossy(&node.covey(&["why"]).stdout).into_owned();
+    waits_for(|| why().contains("root/app/0"));
+    assert_ne!(node.task("app/0")["state"], "running");
+    assert_eq!(node.task("large/0")["pid"], large["pid"]);
+}
+
 fn doctor_has_a_hint_about_the_disk(node: &Node) -> bool {
     String::from_utf8_lossy(&node.covey(&["doctor"]).stdout).contains("hint: the disk of ")
 }

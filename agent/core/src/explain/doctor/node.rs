@@ -29,6 +29,32 @@ fn slow(name: &str, part: SlowPart) -> Problem {
     broken(ProblemKind::SlowNode, vec![name.to_owned()], text, means, hint)
 }
 
+/// Findings about tasks that have filled a node's disk, and about growth that will fill it.
+fn disk_growth(node: &NodeDiagnosis, found: &mut Vec<Problem>) {
+    let name = &node.name;
+    let mut add = |topic: &str, text: String, means: &str, hint: &str| {
+        let problem = broken(ProblemKind::Disk, vec![name.clone()], text, means, hint);
+        found.push(Problem { topic: Some(topic.to_owned()), ..problem });
+    };
+    if let Some(first) = node.disk_fillers.first() {
+        let text = format!("{name} has stopped {} for filling its disk", node.disk_fillers.join(", "));
+        let means = "such a task's writable layer was deleted, and its volumes are kept; it starts again after a pause, once there is room";
+        add("filled", text, means, &format!("covey why {first}"));
+    }
+    if let Some(forecast) = &node.disk_forecast {
+        let left = approximate_duration(forecast.left_ms);
+        let cause = match &forecast.grower {
+            Some(task) => format!("{task} is growing"),
+            None => "no running task explains the growth".to_owned(),
+        };
+        let text = format!("the disk of {name} will be full in about {left}: {cause}");
+        let means =
+            "writes of all tasks on the node will then fail, unless covey stops the growing task first";
+        let hint = "free space or enlarge the disk; covey volume ls shows large volumes, and covey volume move moves them to another node";
+        add("growth", text, means, hint);
+    }
+}
+
 /// Findings about one node.
 pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut Vec<Problem>) {
     let name = &node.name;
@@ -76,6 +102,7 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
         let hint = "free space on the file system with its data directory: delete files of other programs; covey image prune; covey volume ls shows large volumes, and covey volume rm-files deletes files in them";
         found.push(broken(ProblemKind::Disk, vec![name.clone()], text, means, hint));
     }
+    disk_growth(node, found);
     let behind = facts.newest_ledger_index().saturating_sub(node.applied);
     if behind > MAX_LEDGER_LAG {
         let text = format!("the ledger of {name} is {behind} entries behind");

@@ -200,6 +200,17 @@ fn a_node_that_refuses_tasks_for_its_disk_is_named() {
 }
 
 #[test]
+fn tasks_that_fill_a_disk_are_named() {
+    let mut facts = well();
+    let grower = Some("ann/db/0".to_owned());
+    facts.node(2).disk_forecast = Some(wire::diagnosis::DiskForecast { left_ms: 3 * 3_600_000, grower });
+    assert_eq!(diagnose(&facts)[0].cause, "the disk of n2 will be full in about 3 h: ann/db/0 is growing");
+    facts.node(2).disk_forecast = None;
+    facts.node(2).disk_fillers = vec!["ann/app/0".to_owned()];
+    assert_eq!(diagnose(&facts)[0].cause, "n2 has stopped ann/app/0 for filling its disk");
+}
+
+#[test]
 fn a_drained_voter_that_nobody_can_replace_is_noted() {
     let mut facts = well();
     facts.drained.insert(NodeId(3));

@@ -348,7 +348,9 @@ impl<'a> Job<'a> {
             return found.fix(format!("covey why {name}"), "shows what would make it run");
         };
         self.suggest_more_memory(found, task);
-        if report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Disk) {
+        // A task without a limit was stopped for filling its node's disk.
+        if report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Disk) && report.request.get(DISK) > 0
+        {
             let doubled = report.request.get(DISK).saturating_mul(2);
             found.fix(self.set_limit(DISK, doubled), "doubles the limit");
         }

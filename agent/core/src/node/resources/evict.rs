@@ -2,7 +2,8 @@
 //! `reclaimed`. The placer then prefers other nodes for it. It restarts on this node only once as much is available as it used.
 //! A task with volumes that only its image declares stays on this node, because they would be deleted with its copy.
 //!
-//! A production task is never evicted, but it is killed if memory runs out while it is above its automatic request.
+//! A production task is never evicted, but it is killed if memory runs out while it is above its automatic request, or
+//! if it fills the disk (`disk_fill`).
 
 use model::{
     job::{quantity::format_duration, signal},
