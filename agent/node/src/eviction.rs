@@ -6,8 +6,8 @@
 //! sends `Event::Evict` to the node's core. `io` evicts nothing: it slows the tasks that keep production from the disk.
 
 pub mod disk;
-pub mod io;
 mod fillers;
+pub mod io;
 pub mod memory;
 pub mod signals;
 

@@ -43,7 +43,7 @@ impl DiskRate {
 
 /// A container that runs, and is not being stopped.
 #[derive(Debug, Clone, PartialEq)]
-pub struct DiskUser {
+pub struct IoTask {
     pub run: RunId,
     pub band: Band,
     /// `OWNER/JOB/INDEX`.
@@ -55,7 +55,7 @@ pub struct DiskUser {
 /// What a task has done since the last step.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Activity {
-    pub task: DiskUser,
+    pub task: IoTask,
     /// The part of the time in which it waited for I/O, in thousandths.
     pub wait_permille: u64,
     /// Bytes per second, including writes that are still in the page cache.
@@ -93,7 +93,7 @@ pub struct Slowdown {
 
 impl Slowdown {
     /// Returns the limits for a task, which never exceed its own, or `None` if the task is not slowed.
-    pub fn limit(&self, task: &DiskUser) -> Option<Io> {
+    pub fn limit(&self, task: &IoTask) -> Option<Io> {
         let lower = |own: Option<u64>, rate: u64| Some(own.map_or(rate, |own| own.min(rate)));
         self.runs.contains(&task.run).then(|| Io {
             bandwidth: lower(task.limit.bandwidth, self.rate.bytes),

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     event::{Action, RunId, about_task, of_cell, of_node},
-    eviction::{io_throttle::DiskUser, snapshot::RunningContainer},
+    eviction::{io_throttle::IoTask, snapshot::RunningContainer},
     node::resources::history::History,
     record::CopyId,
 };
@@ -125,11 +125,11 @@ impl NodeCore {
     }
 
     /// Running containers that are not being stopped.
-    pub fn disk_users(&self) -> Vec<DiskUser> {
+    pub fn io_tasks(&self) -> Vec<IoTask> {
         let user = |task: &Task| {
             let spec = &task.record.spec;
             let (run, _) = task.running_container().filter(|_| task.goal == super::task::Goal::Run)?;
-            Some(DiskUser { run, band: spec.band, name: task.name(), limit: spec.container.io })
+            Some(IoTask { run, band: spec.band, name: task.name(), limit: spec.container.io })
         };
         self.tasks.values().filter_map(user).collect()
     }

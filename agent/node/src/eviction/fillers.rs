@@ -198,16 +198,10 @@ fn measure(containers: &Containers, user: DiskUser, last: Option<Walked>) -> Wal
     let size = TaskSize {
         layer: used(&[&bundle.upper(), &bundle.log()]) + used_by_deleted(&processes),
         volumes: used(&dirs) + open.deleted,
-        written: processes.iter().filter_map(|pid| written_by(*pid)).sum::<u64>() + open.all,
+        written: cgroup.process_io().written + open.all,
         ..user.size
     };
     Walked { size, cpu_us, took_ms: clock::now().mono_ms.saturating_sub(began_ms) }
-}
-
-/// The bytes that a process and its ended children have written to files.
-fn written_by(pid: i32) -> Option<u64> {
-    let counters = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    counters.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok()
 }
 
 /// Deletes the writable layer of a run once it has ended. The usual removal is not enough: it retains the layer unless the

@@ -11,7 +11,7 @@ use std::{
 
 use agent_core::{
     event::{Event, RunEvent, RunId},
-    eviction::io_throttle::{Activity, DiskRate, DiskUser, IoThrottle, MIN_WAIT_PERMILLE, STEP_MS},
+    eviction::io_throttle::{Activity, DiskRate, IoTask, IoThrottle, MIN_WAIT_PERMILLE, STEP_MS},
     node::NodeCore,
 };
 use agent_member::{handles::node_handle::NodeHandle, journal::Journal};
@@ -39,7 +39,7 @@ pub async fn run(tree: Tree, disk: Option<Disk>, snapshots: Snapshots, node: Nod
         slowed: BTreeMap::new(),
     };
     // An earlier agent may have ended while tasks were slowed.
-    let Some(adopted) = node.read(NodeCore::disk_users).await else { return };
+    let Some(adopted) = node.read(NodeCore::io_tasks).await else { return };
     for task in adopted.iter().filter(|task| !task.band.is_prod()) {
         throttler.set_limit(task, task.limit);
     }
@@ -48,7 +48,7 @@ pub async fn run(tree: Tree, disk: Option<Disk>, snapshots: Snapshots, node: Nod
             throttler.last = None;
             continue;
         }
-        let Some(tasks) = node.read(NodeCore::disk_users).await else { return };
+        let Some(tasks) = node.read(NodeCore::io_tasks).await else { return };
         let stepped = spawn_blocking(move || {
             throttler.step(tasks);
             throttler
@@ -88,7 +88,7 @@ struct Throttler {
 }
 
 struct Slowed {
-    task: DiskUser,
+    task: IoTask,
     beneficiary: String,
 }
 
@@ -105,7 +105,7 @@ struct TaskTotals {
 }
 
 impl Throttler {
-    fn step(&mut self, tasks: Vec<DiskUser>) {
+    fn step(&mut self, tasks: Vec<IoTask>) {
         let now = self.sample(&tasks);
         if let Some(last) = &self.last {
             let rate = |before, after| per_second(before, after, now.at - last.at);
@@ -113,7 +113,7 @@ impl Throttler {
                 bytes: rate(last.disk.bytes, now.disk.bytes),
                 operations: rate(last.disk.operations, now.disk.operations),
             };
-            let activity = |task: &DiskUser| {
+            let activity = |task: &IoTask| {
                 let before = last.tasks.get(&task.run)?;
                 let after = now.tasks.get(&task.run)?;
                 let wait_permille = rate(before.wait_us, after.wait_us) / 1000;
@@ -125,8 +125,8 @@ impl Throttler {
         self.apply(tasks);
     }
 
-    fn sample(&self, tasks: &[DiskUser]) -> Sample {
-        let totals = |task: &DiskUser| {
+    fn sample(&self, tasks: &[IoTask]) -> Sample {
+        let totals = |task: &IoTask| {
             let cgroup = self.tree.placement(cgroup_band(task.band), &task.run.to_string());
             let wait_us = cgroup.stalled_us("io").unwrap_or(0);
             let bytes = if task.band.is_prod() { 0 } else { cgroup.process_io().total() };
@@ -136,7 +136,7 @@ impl Throttler {
     }
 
     /// Writes the limits in each step, because an update in place may have replaced them.
-    fn apply(&mut self, tasks: Vec<DiskUser>) {
+    fn apply(&mut self, tasks: Vec<IoTask>) {
         let mut before = std::mem::take(&mut self.slowed);
         let was_active = !before.is_empty();
         for task in tasks {
@@ -176,7 +176,7 @@ impl Throttler {
     }
 
     /// Returns whether the kernel has accepted the limit.
-    fn set_limit(&self, task: &DiskUser, limit: Io) -> bool {
+    fn set_limit(&self, task: &IoTask, limit: Io) -> bool {
         let limits = IoLimits { iops: limit.iops, bandwidth: limit.bandwidth, disk: Some(self.disk) };
         let result = self.tree.limit_io(cgroup_band(task.band), &task.run.to_string(), &limits);
         // Most likely, the task has exited in the meantime.
