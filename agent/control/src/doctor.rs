@@ -218,6 +218,8 @@ pub(crate) async fn examine_with(
     let volumes = examiner.containers.storage.volumes.clone();
     warnings.extend(spawn_blocking(move || volumes.check_file_systems()).await.ok().flatten());
     let min_free_disk = examiner.node.read(|core| core.min_free_disk()).await.flatten();
+    let disk_forecast = examiner.node.read(|core| core.disk_forecast()).await.flatten();
+    let disk_fillers = examiner.node.read(|core| core.disk_fillers()).await.unwrap_or_default();
     let disk_failed = examiner.node.read(|core| core.has_failed_disk()).await == Some(true);
     let slow = examiner.node.read(|core| core.slow_part(clock::now().mono_ms)).await.flatten();
     let certificate = examiner.containers.bundles.parent().and_then(certificate_validity);
@@ -240,8 +242,8 @@ pub(crate) async fn examine_with(
         disk: disk(examiner),
         flush_ms: u64::try_from(cell.ledger.flush_time().as_millis()).ok(),
         min_free_disk,
-        disk_forecast: examiner.node.read(|core| core.disk_forecast()).await.flatten(),
-        disk_fillers: examiner.node.read(|core| core.disk_fillers()).await.unwrap_or_default(),
+        disk_forecast,
+        disk_fillers,
         disk_failed,
         slow,
         certificate_begins_ms: certificate.map(|(from, _)| from),
