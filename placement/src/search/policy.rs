@@ -12,7 +12,7 @@ use super::{
 };
 use crate::table::Load;
 
-/// A written limit is reserved in full, so such a service spreads only while less than this share of the cell is taken.
+/// A written limit is reserved in full, so such a production service spreads only while less than this share of the cell is taken.
 const MAX_LOAD_WITH_LIMIT: f64 = 0.25;
 /// It also packs once the work would fill this many average nodes. Packing then uses several nodes anyway, and spreading
 /// would cost a large cell its empty nodes.
@@ -36,7 +36,7 @@ impl Policy {
         if spec.kind != Kind::Service {
             Policy::Pack
         } else if spec.sizing.automatic.memory.is_none() {
-            Policy::SpreadWithLimit
+            if spec.band.is_prod() { Policy::SpreadWithLimit } else { Policy::Pack }
         } else if spec.container.kept_volumes().next().is_some() {
             Policy::SpreadWithVolume
         } else {

@@ -83,7 +83,16 @@ pub struct DiskGrowth {
     shortage: Period,
     /// The last one is still incomplete.
     minutes: VecDeque<Period>,
-    forecast: Option<DiskForecast>,
+    trend: Option<Trend>,
+}
+
+/// A steady loss of space.
+#[derive(Debug)]
+struct Trend {
+    period_ms: u64,
+    /// The bytes that the disk loses in each period.
+    lost: u64,
+    grower: Option<RunId>,
 }
 
 impl TaskSize {
@@ -184,9 +193,17 @@ impl DiskGrowth {
         fillers
     }
 
-    /// When the disk will be full, if it keeps losing space. It changes at most once a minute.
-    pub fn forecast(&self) -> Option<&DiskForecast> {
-        self.forecast.as_ref()
+    /// When the disk will be full, if it keeps losing space. The time is in whole minutes, and at least one.
+    pub fn forecast(&self) -> Option<DiskForecast> {
+        let trend = self.trend.as_ref()?;
+        let free = self.free.filter(|free| free / trend.lost < MAX_PERIODS_AHEAD)?;
+        let grower = match trend.grower {
+            // The trend ends with its cause.
+            Some(run) => Some(self.tasks.get(&run).filter(|task| !task.is_stopped)?.size.name.clone()),
+            None => None,
+        };
+        let minutes = free.saturating_mul(trend.period_ms / MINUTE_MS) / trend.lost;
+        Some(DiskForecast { left_ms: minutes.max(1) * MINUTE_MS, grower })
     }
 
     /// Stores a measurement, and returns the growth since the previous one.
@@ -252,7 +269,7 @@ impl DiskGrowth {
             Some(minute) if period.end_ms < minute.end_ms => minute.add(period),
             _ => {
                 let free = period.free_before;
-                self.forecast = FORECAST_PERIODS.into_iter().find_map(|length| self.predict(length, free));
+                self.trend = FORECAST_PERIODS.into_iter().find_map(|length| self.predict(length, free));
                 if self.minutes.len() == MAX_MINUTES {
                     self.minutes.pop_front();
                 }
@@ -262,7 +279,7 @@ impl DiskGrowth {
     }
 
     /// Extrapolates the smallest loss of the last three periods of `length` minutes, so that a single download is ignored.
-    fn predict(&self, length: usize, free: u64) -> Option<DiskForecast> {
+    fn predict(&self, length: usize, free: u64) -> Option<Trend> {
         let minutes = self.minutes.range(self.minutes.len().checked_sub(3 * length)?..);
         let levels: Vec<u64> =
             minutes.clone().step_by(length).map(|minute| minute.free_before).chain([free]).collect();
@@ -270,12 +287,11 @@ impl DiskGrowth {
         if free.checked_div(lost)? >= MAX_PERIODS_AHEAD {
             return None;
         }
+        // The grower must explain the steady loss, and need not explain what was lost once.
         let all = Period::joined(minutes);
-        let taken = self.tasks.iter().map(|(run, task)| (all.taken_by(*run, free), &task.size.name));
-        Some(DiskForecast {
-            left_ms: free.saturating_mul(length as u64 * MINUTE_MS) / lost,
-            grower: taken.filter(|(bytes, _)| *bytes > 0).max().map(|(_, name)| name.clone()),
-        })
+        let grown = self.tasks.keys().map(|run| (all.growth_of(*run).bytes(), *run));
+        let grower = grown.max().filter(|(bytes, _)| *bytes > 3 * lost / BLAME_DIVISOR);
+        Some(Trend { period_ms: length as u64 * MINUTE_MS, lost, grower: grower.map(|(_, run)| run) })
     }
 }
 

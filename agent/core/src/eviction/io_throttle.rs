@@ -48,6 +48,8 @@ pub struct IoTask {
     pub band: Band,
     /// `OWNER/JOB/INDEX`.
     pub name: String,
+    /// Changes with an update in place, which writes the job's limits again.
+    pub version: u64,
     /// The limits in its job.
     pub limit: Io,
 }

@@ -129,7 +129,13 @@ impl NodeCore {
         let user = |task: &Task| {
             let spec = &task.record.spec;
             let (run, _) = task.running_container().filter(|_| task.goal == super::task::Goal::Run)?;
-            Some(IoTask { run, band: spec.band, name: task.name(), limit: spec.container.io })
+            Some(IoTask {
+                run,
+                band: spec.band,
+                name: task.name(),
+                version: task.record.version.number,
+                limit: spec.container.io,
+            })
         };
         self.tasks.values().filter_map(user).collect()
     }

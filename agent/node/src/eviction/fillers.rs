@@ -106,9 +106,9 @@ impl Fillers {
             sizes.insert(run, walked.size.clone());
             self.looks.entry(run).and_modify(|look| look.result = Some(walked));
         }
-        let earlier = self.growth.forecast().cloned();
+        let earlier = self.growth.forecast();
         let fillers = self.growth.decide(clock::now().mono_ms, disk, &runs, sizes);
-        let forecast = self.growth.forecast().cloned();
+        let forecast = self.growth.forecast();
         let outcome = Outcome {
             has_stopped_tasks: !fillers.is_empty(),
             has_new_trend: forecast.is_some() != earlier.is_some(),

@@ -89,6 +89,7 @@ struct Throttler {
 
 struct Slowed {
     task: IoTask,
+    limit: Io,
     beneficiary: String,
 }
 
@@ -135,7 +136,8 @@ impl Throttler {
         Sample { at: Instant::now(), disk: self.disk.totals(), tasks: tasks.iter().map(totals).collect() }
     }
 
-    /// Writes the limits in each step, because an update in place may have replaced them.
+    /// Writes only the limits that have changed. Each write restarts the kernel's accounting period, so a large request would
+    /// never collect enough allowance to pass.
     fn apply(&mut self, tasks: Vec<IoTask>) {
         let mut before = std::mem::take(&mut self.slowed);
         let was_active = !before.is_empty();
@@ -146,13 +148,15 @@ impl Throttler {
                 before.entry(task.run).and_modify(|slowed| slowed.task = task);
                 continue;
             };
-            if !self.set_limit(&task, limit) {
+            let is_set =
+                before.get(&task.run).is_some_and(|slowed| slowed.task == task && slowed.limit == limit);
+            if !is_set && !self.set_limit(&task, limit) {
                 continue;
             }
             if before.remove(&task.run).is_none_or(|slowed| slowed.beneficiary != *beneficiary) {
                 self.report(task.run, Some(beneficiary.clone()));
             }
-            self.slowed.insert(task.run, Slowed { task, beneficiary: beneficiary.clone() });
+            self.slowed.insert(task.run, Slowed { task, limit, beneficiary: beneficiary.clone() });
         }
         // This includes tasks that are being stopped. A process cannot even be killed while it waits for its writes.
         for Slowed { task, .. } in before.values() {
@@ -161,7 +165,7 @@ impl Throttler {
         }
 
         match self.slowed.values().next() {
-            Some(Slowed { task, beneficiary }) if !was_active => {
+            Some(Slowed { task, beneficiary, .. }) if !was_active => {
                 let text =
                     format!("{beneficiary} waits for the disk: slowing batch work, such as {}", task.name);
                 self.journal.node("io_throttled", text);

@@ -17,9 +17,9 @@ fn database() -> Value {
     keys
 }
 
-/// A service of a stack with written limits, which would pack if it had no peers.
+/// A service of a stack in the batch band, which would pack if it had no peers.
 fn member(stack: &str) -> Value {
-    json!({"band": "production", "stack": stack})
+    json!({"band": "batch", "stack": stack})
 }
 
 fn submit_all(world: &mut World, keys: &Value) {
@@ -97,15 +97,29 @@ fn the_image_decides_a_close_call_only_for_a_service_without_a_volume() {
 }
 
 #[test]
-fn batch_work_and_written_limits_pack() {
+fn batch_work_packs() {
     let mut batch = service();
     batch["kind"] = json!("batch");
-    for keys in [batch, json!({"band": "production"})] {
+    for keys in [batch, json!({"band": "batch"})] {
         let mut world = three();
         submit_all(&mut world, &keys);
         world.settle();
         assert_eq!(nodes(&world), [1, 1, 1]);
     }
+}
+
+#[test]
+fn services_with_written_limits_spread_only_in_a_nearly_empty_cell() {
+    let mut empty = three();
+    submit_all(&mut empty, &json!({"band": "production"}));
+    empty.settle();
+    assert_eq!(nodes(&empty), [1, 2, 3]);
+
+    let mut used = three();
+    occupy(&mut used, 1, 3200);
+    submit_all(&mut used, &json!({"band": "production"}));
+    used.settle();
+    assert_eq!(nodes(&used), [1, 1, 1]);
 }
 
 /// Two nodes are 81 % full and one is empty, so 54 % of the cell is taken.

@@ -172,6 +172,10 @@ fn steady_growth_is_predicted_with_the_name_of_the_grower() {
     node.repeat(300, |node| node.grow_volume(1, 1));
     let forecast = node.growth.forecast().unwrap();
     assert_eq!((forecast.left_ms / MINUTE_MS, forecast.grower.as_deref()), (95, Some("ann/db/1")));
+    node.take(3_000);
+    node.repeat(70, |node| node.grow_volume(1, 1));
+    let forecast = node.growth.forecast().unwrap();
+    assert_eq!((forecast.left_ms / MINUTE_MS, forecast.grower.as_deref()), (43, Some("ann/db/1")));
     node.repeat(300, |node| _ = node.take(1));
     assert_eq!(node.growth.forecast().unwrap().grower, None);
     node.repeat(130, |_| {});

@@ -10,7 +10,7 @@ const FAST: DiskRate = DiskRate { bytes: 1000 * MIB, operations: 10_000 };
 fn task(index: u32, band: Band, wait_permille: u64, bytes: u64) -> Activity {
     let key = TaskKey { uid: Uid { cell: 1, index: 7, part: 0 }, index };
     let run = RunId { key, generation: Generation { cell: 1, activation: 1, seq: 1 }, run: 0 };
-    let task = IoTask { run, band, name: format!("root/job/{index}"), limit: Io::default() };
+    let task = IoTask { run, band, name: format!("root/job/{index}"), version: 1, limit: Io::default() };
     Activity { task, wait_permille, bytes }
 }
 

@@ -39,7 +39,8 @@ fn disk_growth(node: &NodeDiagnosis, found: &mut Vec<Problem>) {
     if let Some(first) = node.disk_fillers.first() {
         let text = format!("{name} has stopped {} for filling its disk", node.disk_fillers.join(", "));
         let means = "such a task's writable layer was deleted, and its volumes are kept; it starts again after a pause, once there is room";
-        add("filled", text, means, &format!("covey why {first}"));
+        // The topic keeps different culprits on different nodes from being merged into one problem.
+        add(&format!("filled by {first}"), text, means, &format!("covey why {first}"));
     }
     if let Some(forecast) = &node.disk_forecast {
         let left = approximate_duration(forecast.left_ms);
@@ -51,7 +52,7 @@ fn disk_growth(node: &NodeDiagnosis, found: &mut Vec<Problem>) {
         let means =
             "writes of all tasks on the node will then fail, unless covey stops the growing task first";
         let hint = "free space or enlarge the disk; covey volume ls shows large volumes, and covey volume move moves them to another node";
-        add("growth", text, means, hint);
+        add(&cause, text, means, hint);
     }
 }
 

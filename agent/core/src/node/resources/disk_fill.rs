@@ -29,8 +29,8 @@ const MAX_PAUSE_MS: u64 = 3_600_000;
 const ROOM_CHECK_INTERVAL_MS: u64 = 2_000;
 /// The maximum number of stopped tasks in a diagnosis.
 const MAX_LISTED: usize = 5;
-const VOLUME_HINT: &str = "; the data is in its volumes or host paths: delete files there (covey volume files, \
-                           covey volume rm-files), or move the volumes (covey volume move)";
+const VOLUME_HINT: &str =
+    " (`covey volume rm-files` deletes files in a volume, and `covey volume move` moves it)";
 
 /// What is needed to measure the files of a running task.
 #[derive(Debug, Clone)]
@@ -119,8 +119,8 @@ impl NodeCore {
         let room = format_amount(DISK, filler.room_bytes);
         let hint = if filler.is_in_volumes { VOLUME_HINT } else { "" };
         let why = format!(
-            "it was filling its node's disk ({free} left); its writable layer is deleted, its volumes are kept; \
-             it stays stopped for a while, and until {room} are free{hint}"
+            "it was filling its node's disk ({free} left), so its writable layer is deleted; \
+             it keeps its volumes, and needs {room} of free space to start again{hint}"
         );
         let earlier = task.record.disk_stop.take().filter(|stop| wall_ms < stop.until_ms + MAX_PAUSE_MS);
         let pause_ms = earlier.map_or(MIN_PAUSE_MS, |stop| (stop.pause_ms * 2).min(MAX_PAUSE_MS));

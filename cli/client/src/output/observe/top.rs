@@ -105,7 +105,8 @@ fn slowed_lines(tasks: &[TaskUsage]) -> Vec<String> {
         }
     }
     let line = |(beneficiary, names): (&str, Vec<String>)| {
-        printable(&format!("disk I/O is slowed for {beneficiary}: {}", names.join(", "))).into_owned()
+        printable(&format!("slowed because {beneficiary} waits for the disk: {}", names.join(", ")))
+            .into_owned()
     };
     slowed.into_iter().map(line).collect()
 }
