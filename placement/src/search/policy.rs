@@ -14,9 +14,9 @@ use crate::table::Load;
 
 /// A written limit is reserved in full, so such a production service spreads only while less than this share of the cell is taken.
 const MAX_LOAD_WITH_LIMIT: f64 = 0.25;
-/// It also packs once the work would fill this many average nodes. Packing then uses several nodes anyway, and spreading
-/// would cost a large cell its empty nodes.
-const MAX_NODES_WITH_LIMIT: f64 = 2.0;
+/// It always packs in a cell with more nodes than this, where even a little spreading measurably raises the number of nodes
+/// that a workload needs.
+const MAX_NODES_WITH_LIMIT: usize = 16;
 /// A service with automatic memory needs headroom.
 const MAX_LOAD: f64 = 0.5;
 /// A service with a volume spreads for longer, because it cannot move away from a node that it outgrows.
@@ -50,9 +50,8 @@ impl Nodes {
     pub(super) fn mode_for(&mut self, search: &Search) -> Mode {
         let max_load = match search.policy {
             Policy::Pack => return Mode::Room,
-            Policy::SpreadWithLimit => {
-                MAX_LOAD_WITH_LIMIT.min(MAX_NODES_WITH_LIMIT / self.table.rows.len() as f64)
-            }
+            Policy::SpreadWithLimit if self.table.rows.len() > MAX_NODES_WITH_LIMIT => return Mode::Room,
+            Policy::SpreadWithLimit => MAX_LOAD_WITH_LIMIT,
             Policy::Spread => MAX_LOAD,
             Policy::SpreadWithVolume => MAX_LOAD_WITH_VOLUME,
         };

@@ -1,6 +1,6 @@
 //! Services spread while there is room, and pack when there is not.
 
-use model::{sizing::Recommendation, task::State};
+use model::{resources::MEMORY, sizing::Recommendation, task::State};
 use serde_json::{Value, json};
 
 use crate::world::{DIGEST, G, World, job, report, three};
@@ -47,7 +47,7 @@ fn occupy(world: &mut World, node: u64, mib: u64) {
 fn uneven() -> World {
     let mut world = three();
     let info = world.node(1).info.as_mut().unwrap();
-    info.capacity.increase("memory", G / 4);
+    info.capacity.increase(MEMORY, G / 4);
     info.images.insert(DIGEST.into());
     world
 }
