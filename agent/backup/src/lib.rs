@@ -120,6 +120,9 @@ pub struct Backup {
     pub origin: String,
     /// See [`Save::owner_id`].
     pub owner_id: Option<String>,
+    /// Whether the backup is the output of a command, in the single file `/dump`. `names` is then empty.
+    #[serde(default)]
+    pub is_dump: bool,
     /// The subdirectories of the source.
     pub names: Vec<String>,
     /// Describes related data that is not in the backup. See [`Save::left_out`].

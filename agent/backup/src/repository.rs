@@ -15,6 +15,8 @@ use crate::{Backup, Error, Fault, Result, Store, store::Backend};
 
 pub(crate) const COMPLETE: &str = "covey";
 pub(crate) const INCOMPLETE: &str = "covey-incomplete";
+/// Marks a backup that holds the output of a command. It is also the name of the only file in such a backup.
+pub(crate) const DUMP: &str = "dump";
 /// The prefixes of tags that carry a value.
 pub(crate) const ORIGIN: &str = "origin=";
 pub(crate) const OWNER: &str = "owner=";
@@ -156,13 +158,16 @@ pub(crate) fn order_ms(snapshot: &SnapshotFile) -> i64 {
 pub(crate) fn describe(snapshot: &SnapshotFile) -> Backup {
     let tag = |prefix: &str| snapshot.tags.iter().find_map(|tag| tag.strip_prefix(prefix));
     let summary = snapshot.summary.as_ref();
+    let is_dump = snapshot.tags.contains(DUMP);
+    let volumes = snapshot.paths.iter().filter(|_| !is_dump);
     Backup {
         id: snapshot.id.to_hex().as_str().into(),
         time_ms: u64::try_from(snapshot.time.timestamp().as_millisecond()).unwrap_or(0),
         host: snapshot.hostname.clone(),
         origin: tag(ORIGIN).unwrap_or_default().into(),
         owner_id: tag(OWNER).map(str::to_owned),
-        names: snapshot.paths.iter().map(|path| path.trim_start_matches('/').to_owned()).collect(),
+        is_dump,
+        names: volumes.map(|path| path.trim_start_matches('/').to_owned()).collect(),
         left_out: snapshot.description.iter().flat_map(|text| text.lines()).map(str::to_owned).collect(),
         bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
         added_bytes: summary.map_or(0, |summary| summary.data_added_packed),

@@ -186,7 +186,17 @@ fn unexpected() -> Refusal {
 
 fn document(backup: backup::Backup) -> Backup {
     let backup::Backup {
-        id, time_ms, host, origin, mut names, left_out, bytes, added_bytes, pause_ms, ..
+        id,
+        time_ms,
+        host,
+        origin,
+        is_dump,
+        mut names,
+        left_out,
+        bytes,
+        added_bytes,
+        pause_ms,
+        ..
     } = backup;
     // This empty volume only ties a task to its node. Its name would suggest that the node's paths are in the backup.
     names.retain(|name| name != STAY_VOLUME);
@@ -195,6 +205,7 @@ fn document(backup: backup::Backup) -> Backup {
         time: clock::rfc3339(time_ms),
         node: host,
         origin,
+        is_dump,
         names,
         left_out,
         bytes,

@@ -28,6 +28,8 @@ pub struct Backup {
     /// Identifies the volumes that were backed up. It changes when they are replaced, for example by empty
     /// ones after the loss of a node. For a snapshot, it identifies the cell.
     pub origin: String,
+    /// Whether this is the output of the job's `backup.dump` command. A dump contains no volumes.
+    pub is_dump: bool,
     /// The names of the volumes.
     pub names: Vec<String>,
     /// Container paths where the task keeps data that is not backed up, each followed by a description of its
