@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Fault, Outcome, Request, Result, Save, Writers, repository::Repo, save, store::Backend};
+use crate::{Error, Fault, Outcome, Request, Result, Save, repository::Repo, store::Backend};
 
 /// A limit on the size of a directory of the store.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -14,14 +14,14 @@ pub struct Allowance {
     pub stage_bytes: Option<u64>,
 }
 
-/// Creates a backup, and stops before the first write that would exceed the allowance.
+/// Creates a backup with `save`, and stops before the first write that would exceed its allowance, if it has one.
 pub(crate) fn save_within(
-    allowance: &Allowance,
     request: &Request,
     backup: &Save,
-    writers: &mut dyn Writers,
+    save: impl FnOnce(&Repo) -> Result<Outcome>,
 ) -> Result<Outcome> {
     let Request { store, repository, .. } = request;
+    let Some(allowance) = &backup.allowance else { return save(&Repo::open_or_create(store, repository)?) };
     let used = Backend::new(store, &allowance.directory)?.total_bytes()?;
     let room = allowance.bytes.saturating_sub(used);
     let text = format!(
@@ -34,7 +34,7 @@ pub(crate) fn save_within(
         _ => Repo::open_or_create(store, repository)?,
     };
     repo.backend.set_room(room);
-    let saved = save::save(&repo, backup, &save::USUAL, writers);
+    let saved = save(&repo);
     if saved.is_ok() || !repo.backend.has_run_out_of_room() {
         return saved;
     }

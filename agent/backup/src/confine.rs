@@ -59,7 +59,7 @@ impl Access {
             // The dot triggers an automount, which would otherwise hide the directory that has the rule.
             let store = Path::new(&request.store.url).join(".");
             match &request.work {
-                Work::Prepare | Work::Save(_) => writable.push(store),
+                Work::Prepare | Work::Save(_) | Work::Dump(_) => writable.push(store),
                 Work::List | Work::Restore(_) => readable.push(store),
             }
         } else {
@@ -67,6 +67,7 @@ impl Access {
         }
         match &request.work {
             Work::Prepare | Work::List => {}
+            Work::Dump(save) => writable.push(save.stage.clone()),
             Work::Save(save) => {
                 readable.push(save.source.clone());
                 writable.push(save.stage.clone());

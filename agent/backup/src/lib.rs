@@ -7,11 +7,13 @@
 //! `save` creates a backup: `scan` lists the files, `stage` copies the changing ones to the local disk, and
 //! `pause` freezes their writers for the last pass. `restore` writes a backup into a new directory.
 //! `repository` lists and deletes backups, and `store` reads and writes the files of a repository.
+//! [`dump`] stores the output of a command as a backup.
 //! [`transfer`] copies a directory directly to another node, without a repository.
 
 mod allowance;
 pub mod child;
 mod confine;
+pub mod dump;
 mod fuzzing;
 mod nodes;
 mod parallel;
@@ -67,6 +69,8 @@ pub struct Request {
 pub enum Work {
     /// Creates the repository if it is missing, and checks the password.
     Prepare,
+    /// Stores the output of a command, as described in [`dump`]. `source` and `max_pause_ms` are unused.
+    Dump(Save),
     List,
     Save(Save),
     Restore(Restore),
@@ -196,10 +200,10 @@ pub fn run(request: &Request, writers: &mut dyn Writers) -> Result<Outcome> {
     match work {
         Work::Prepare => Repo::open_or_create(store, repository).map(|_| Outcome::default()),
         Work::List => Repo::open(store, repository)?.map_or(Ok(Vec::new()), |repo| repo.backups()).map(only),
-        Work::Save(save) => match &save.allowance {
-            Some(limit) => allowance::save_within(limit, request, save, writers),
-            None => save::save(&Repo::open_or_create(store, repository)?, save, &save::USUAL, writers),
-        },
+        Work::Save(save) => {
+            allowance::save_within(request, save, |repo| save::save(repo, save, &save::USUAL, writers))
+        }
+        Work::Dump(save) => allowance::save_within(request, save, |repo| dump::save(repo, save)),
         Work::Restore(restore) => {
             let repo = Repo::open(store, repository)?;
             let repo = repo.ok_or_else(|| Error::new(Fault::NoBackup, "the store has no backup of it"))?;

@@ -123,6 +123,8 @@ impl Repo {
             all.iter().partition(|snapshot| is_complete(snapshot));
         // A user must not rotate out the backups of an earlier user of the same name.
         complete.retain(|snapshot| describe(snapshot).owner_id == new.owner_id);
+        // Dumps and backups of volumes cannot replace each other, so `keep` applies to each kind separately.
+        complete.retain(|snapshot| describe(snapshot).is_dump == new.is_dump);
         let backups: Vec<Backup> = complete.iter().map(|snapshot| describe(snapshot)).collect();
         let expired = keep.map(|keep| expired(&backups, &new.id, keep as usize)).unwrap_or_default();
         let abandoned = incomplete.into_iter().filter(|snapshot| {

@@ -176,7 +176,7 @@ pub(crate) fn save(
     let source = Arc::new(Source::open(&save.source)?);
     let earlier = repo.snapshots()?;
     let newest_ms = earlier.first().map(order_ms);
-    let last = earlier.into_iter().find(|snapshot| describe(snapshot).origin == save.origin);
+    let last = earlier.into_iter().find(|it| describe(it).origin == save.origin && !describe(it).is_dump);
     let mut parent = Parent::read(repo, last.as_ref())?;
     let mut added_bytes = 0;
     if let Some(cold) = save_cold_files(repo, save, thresholds, &source, &parent)? {
@@ -200,13 +200,25 @@ pub(crate) fn save(
     snapshot.summary.as_mut().filter(is_whole).ok_or_else(unread)?.data_added_packed += added_bytes;
 
     let pause = longest_pause.map(|pause| format!("{PAUSE}{}", pause.as_micros().div_ceil(1000)));
+    complete(repo, save, snapshot, pause, newest_ms)
+}
+
+/// Saves an incomplete snapshot as a backup with the additional `tag`, and deletes the backups that have expired.
+/// `newest_ms` is the position of the newest earlier snapshot.
+pub(crate) fn complete(
+    repo: &Repo,
+    save: &Save,
+    mut snapshot: SnapshotFile,
+    tag: Option<String>,
+    newest_ms: Option<i64>,
+) -> Result<Outcome> {
     snapshot.tags = Default::default();
     snapshot.tags.add(COMPLETE.into());
     snapshot.tags.add(format!("{ORIGIN}{}", save.origin));
     if let Some(id) = &save.owner_id {
         snapshot.tags.add(format!("{OWNER}{id}"));
     }
-    pause.into_iter().for_each(|tag| snapshot.tags.add(tag));
+    tag.into_iter().for_each(|tag| snapshot.tags.add(tag));
     if let Some(newest_ms) = newest_ms.filter(|ms| *ms >= snapshot.time.timestamp().as_millisecond()) {
         snapshot.tags.add(format!("{ORDER}{}", newest_ms.saturating_add(1)));
     }
@@ -307,6 +319,12 @@ fn archive(
     let mut options = BackupOptions::default().no_scan(true);
     options.parent_opts.force = parent.id.is_none();
     options.parent_opts.parents.extend(parent.id.clone());
+    let snapshot = incomplete_snapshot(save, time);
+    repo.checked(parent.indexed.archive(&options, &Items(Mutex::new(items)), snapshot, &paths))
+}
+
+/// Describes a snapshot that does not count as a backup yet.
+pub(crate) fn incomplete_snapshot(save: &Save, time: Timestamp) -> SnapshotFile {
     let time = time.checked_add(SignedDuration::from_millis(save.time_offset_ms)).unwrap_or(time);
     let mut snapshot = SnapshotFile {
         time: time.to_zoned(TimeZone::UTC),
@@ -316,5 +334,5 @@ fn archive(
     };
     snapshot.tags.add(INCOMPLETE.into());
     snapshot.tags.add(format!("{ORIGIN}{}", save.origin));
-    repo.checked(parent.indexed.archive(&options, &Items(Mutex::new(items)), snapshot, &paths))
+    snapshot
 }

@@ -62,6 +62,30 @@ pub async fn list(backups: &Backups, by: &Principal, task: &VolumeKey) -> Result
     Ok(list_document(stored))
 }
 
+/// Refuses to restore volumes from a dump. Without `wanted`, it also refuses to pass over a newer dump, because the
+/// backup of the volumes may be far older than the user expects.
+pub(super) async fn refuse_dump(
+    backups: &Backups,
+    by: &Principal,
+    task: &VolumeKey,
+    wanted: Option<&str>,
+) -> Result<(), Refusal> {
+    let all = list(backups, by, task).await?.items;
+    let chosen = all.iter().find(|backup| backup.id.starts_with(wanted.unwrap_or_default()));
+    let Some(Backup { id, .. }) = chosen.filter(|backup| backup.is_dump) else { return Ok(()) };
+    let mut hint = format!(
+        "`covey volume restore {task} {id:.8} --to DIR` fetches it, and `--to -` writes it to standard output for a \
+         pipe into `covey exec -i`"
+    );
+    if let Some(Backup { id, time, .. }) = all.iter().find(|backup| !backup.is_dump) {
+        hint += &format!("; the newest backup of the volumes is {id:.8}, from {time:.19}Z");
+    }
+    Err(Refusal::conflict(
+        format_args!("the backup {id:.8} of {task} is a dump, which cannot replace a volume"),
+        &hint,
+    ))
+}
+
 /// Resolves `wanted`, which is the prefix of an id or `None` for the newest, among the backups that `by` may use.
 pub(super) async fn choose(
     backups: &Backups,

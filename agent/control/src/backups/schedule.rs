@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::sleep};
 use wire::backups::{MissedBackup, Step};
 
-use super::{Backups, moving, process, snapshots, step, volumes::holders};
+use super::{Backups, dump::Dump, moving, process, snapshots, step, volumes::holders};
 use crate::errors::blocking;
 
 /// The minimum interval between two checks of the schedules.
@@ -144,7 +144,9 @@ pub(crate) async fn run(backups: Arc<Backups>) {
             continue;
         }
         let is_placer = backups.cell.placer() == Some(backups.cell.me());
-        let wanted = spawn_blocking(move || schedules(&ledger, &disk, is_placer)).await.unwrap_or_default();
+        let tasks = backups.node.read(|core| core.unfinished_indexes()).await.unwrap_or_default();
+        let wanted =
+            spawn_blocking(move || schedules(&ledger, &disk, tasks, is_placer)).await.unwrap_or_default();
         let now_ms = clock::now().wall_ms;
         let (due, next_ms) = backups.statuses.advance(&wanted, now_ms);
         due.into_iter().for_each(|target| drop(tokio::spawn(attempt(backups.clone(), target))));
@@ -164,7 +166,13 @@ pub(crate) async fn run(backups: Arc<Backups>) {
     }
 }
 
-fn schedules(ledger: &Ledger, volumes: &Volumes, is_placer: bool) -> BTreeMap<Target, Calendar> {
+/// `tasks` are the tasks of this node. Those with a dump command need no volumes.
+fn schedules(
+    ledger: &Ledger,
+    volumes: &Volumes,
+    mut tasks: Vec<(JobKey, u32)>,
+    is_placer: bool,
+) -> BTreeMap<Target, Calendar> {
     let record = |job: &JobKey| ledger.jobs.get(job).filter(|it| !it.is_ended() && it.stored().has_backup());
     let of_index = |(job, index): (JobKey, u32)| {
         let schedule =
@@ -173,7 +181,15 @@ fn schedules(ledger: &Ledger, volumes: &Volumes, is_placer: bool) -> BTreeMap<Ta
     };
     let of_cell =
         ledger.settings.backups.snapshots.clone().filter(|_| is_placer).map(|it| (None, it.schedule));
-    let all = volumes.indexes(|job| record(job).is_some()).into_iter().filter_map(of_index).chain(of_cell);
+    tasks.retain(|(job, _)| {
+        record(job).and_then(|it| it.job().ok()).is_some_and(|job| !job.backup.dump.is_empty())
+    });
+    let all = volumes
+        .indexes(|job| record(job).is_some())
+        .into_iter()
+        .chain(tasks)
+        .filter_map(of_index)
+        .chain(of_cell);
     all.filter_map(|(target, schedule)| Some((target, schedule.calendar().ok()?))).collect()
 }
 
@@ -207,7 +223,9 @@ async fn attempt(backups: Arc<Backups>, target: Target) {
 /// Runs a scheduled backup. Skips it and returns false if this node's volumes are not the newest, because
 /// their backup would look newer than the correct one.
 async fn back_up(backups: &Backups, index: &VolumeKey) -> Result<bool, Refusal> {
+    let can_dump = Dump::find(backups, index).await.is_some();
     let is_newest = match holders(backups, index).await {
+        _ if can_dump => true,
         Ok(all) => all.last().is_some_and(|newest| newest.node == backups.cell.me()),
         Err(_) if step::is_in_use(backups, index).await? => true,
         Err(why) => return Err(why),

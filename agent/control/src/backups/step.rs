@@ -25,12 +25,17 @@ use tracing::{Instrument, debug_span};
 use wire::backups::{BackupResponse, Step};
 
 use super::{
-    Backups, Cancel, Claim, contents, detached, document, on_disk, owned, process, store, unexpected,
+    Backups, Cancel, Claim, contents, detached, document,
+    dump::{self, Dump},
+    on_disk, owned, process, store, unexpected,
 };
 use crate::errors::{blocking, failed};
 
 /// The timeout for the `before_backup` command.
 const COMMAND_TIMEOUT_MS: u64 = 3_600_000;
+
+/// The origin of the dumps of a task without volumes.
+const NO_ORIGIN: &str = "none";
 
 /// The path of an index's repository in the store.
 pub fn repository(VolumeKey { job, index }: &VolumeKey) -> String {
@@ -236,9 +241,11 @@ impl LocalStep {
         let backups = &*self.backups;
         let VolumeKey { job, index } = &self.index;
         let host = backups.cell.own_name();
+        let dump = Dump::find(backups, &self.index).await;
+        let misses_dump = dump.is_none() && dump::command_of(backups, &self.index).is_some();
         let nothing =
             || Refusal::new(ErrorCode::NotFound, format!("{job}/{index} has no volumes on {host}"), None);
-        let origin = self.origin().await?.ok_or_else(nothing)?;
+        let origin = self.origin().await?.or(dump.is_some().then(|| NO_ORIGIN.into())).ok_or_else(nothing)?;
         let store = store::open(backups).await?;
         let record = backups.cell.state().jobs.get(job).cloned();
         let policy = record.as_ref().and_then(|record| record.job().ok()).map(|job| job.backup.clone());
@@ -266,7 +273,17 @@ impl LocalStep {
             allowance,
             time_offset_ms: host::clock::kernel_offset_ms(),
         };
-        let saved = self.process(store, repository(&self.index), Work::Save(save)).await;
+        let mut saved = match dump {
+            Some(dump) => {
+                let request = Work::Dump(Save { left_out: Vec::new(), ..save });
+                let process = Box::pin(self.process(store, repository(&self.index), request));
+                dump.store(backups, work, process).await
+            }
+            None => self.process(store, repository(&self.index), Work::Save(save)).await,
+        };
+        if misses_dump && let Ok(outcome) = &mut saved {
+            outcome.warning.get_or_insert_with(|| "no dump was made, because the task is not running".into());
+        }
         if let (Err(refusal), Some(limit)) = (&saved, limit)
             && refusal.code == ErrorCode::OverQuota
         {
@@ -347,7 +364,10 @@ impl LocalStep {
         let mut event = match (step, done) {
             (Step::Save, Ok(BackupResponse::Copied { backup, warning })) => {
                 self.backups.statuses.succeeded(&Some((job.clone(), *index)));
-                let mut text = format!("backup {:.8} of {} was made", backup.id, backup.names.join(", "));
+                let mut text = match backup.is_dump {
+                    true => format!("dump {:.8} was made", backup.id),
+                    false => format!("backup {:.8} of {} was made", backup.id, backup.names.join(", ")),
+                };
                 text.extend(backup.pause_ms.map(|ms| format!(", with a pause of {ms} ms")));
                 if !backup.left_out.is_empty() {
                     text += &format!("; it leaves out {}", backup.left_out.join(", "));

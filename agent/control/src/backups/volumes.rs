@@ -17,7 +17,7 @@ use model::{
 use tokio::time::{Instant, sleep};
 use wire::backups::{BackupRequest, BackupResponse, Holder, Step};
 
-use super::{Backups, ask, owned, step, unexpected};
+use super::{Backups, ask, dump, owned, step, unexpected};
 use crate::{errors::no_quorum, roster::find_node};
 
 /// How long the placer may take to learn of volumes that a task has just created.
@@ -181,13 +181,22 @@ pub async fn files(
     }
 }
 
-/// Backs up the volumes on the node that has their newest copy.
+/// Makes a dump on the node where the task runs, or backs up the volumes on the node that has their newest copy.
 pub async fn save(
     backups: &Backups,
     by: &Principal,
     volume_key: &VolumeKey,
 ) -> Result<VolumesCopied, Refusal> {
-    copy(backups, by, volume_key, current_holder(backups, volume_key).await?, Step::Save).await
+    let node = match dump::find_node(backups, volume_key).await {
+        Some(node) => node,
+        None => current_holder(backups, volume_key).await.map_err(|mut why| {
+            if dump::command_of(backups, volume_key).is_some() {
+                why.message = format!("cannot make a dump, because the task is not running; {}", why.message);
+            }
+            why
+        })?,
+    };
+    copy(backups, by, volume_key, node, Step::Save).await
 }
 
 /// Restores a backup on the node `on`. The default is the live node with the newest volumes, or else this node.
@@ -200,6 +209,7 @@ pub async fn restore(
     replace: bool,
 ) -> Result<VolumesCopied, Refusal> {
     let on = on.map(|name| find_node(&backups.cell.state(), &name)).transpose()?;
+    owned::refuse_dump(backups, by, volume_key, backup.as_deref()).await?;
     let mut alive = holders(backups, volume_key).await?;
     alive.retain(|holder| backups.cell.peers.is_alive(holder.node));
     for holder in &alive {

@@ -65,6 +65,12 @@ impl NodeCore {
         self.seen(key)?.running_container()
     }
 
+    /// The job and the index of each copy that has not ended for good.
+    pub fn unfinished_indexes(&self) -> Vec<(JobKey, u32)> {
+        let unfinished = self.tasks.values().filter(|task| task.record.outcome.is_none());
+        unfinished.map(|task| (task.record.spec.job.clone(), task.record.key.index)).collect()
+    }
+
     /// The runs of a task that are being started or are running.
     pub fn open_runs(&self, key: TaskKey) -> Vec<RunId> {
         self.copies(key).filter(|task| task.has_processes()).filter_map(Task::run_id).collect()

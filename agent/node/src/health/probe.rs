@@ -140,6 +140,17 @@ pub async fn run_command(
     if ok { Ok(()) } else { Err(Refusal::failed(text)) }
 }
 
+/// Starts a command in a container, with its variables expanded as in a health check.
+pub async fn start_command(
+    exe: PathBuf,
+    bundle: Bundle,
+    words: Vec<String>,
+) -> Result<exec::RunningCommand, Refusal> {
+    let command = Command::new(exe, bundle, words).await?.into_check();
+    let started = in_own_thread(move || exec::spawn(&command.exe, &command.bundle, &command.exec)).await;
+    started.map_err(Refusal::failed)?.map_err(|error| Refusal::failed(error.reason()))
+}
+
 /// Returns the environment variables of a container's program.
 pub(crate) fn environment(bundle: &Bundle) -> Result<BTreeMap<String, String>, bundle::Error> {
     let spec = bundle.spec()?;

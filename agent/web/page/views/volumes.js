@@ -76,7 +76,7 @@ function backups(task) {
     cells: backup => [
       html`<code title="${backup.id}">${backup.id.slice(0, SHORT_ID_LENGTH)}</code>`,
       html`${at(backup.time)} <span class="faint">${ago(backup.time)} ago</span>`,
-      tags(backup.names),
+      tags(backup.is_dump ? ['(dump)'] : backup.names),
       size(backup.bytes),
       size(backup.added_bytes),
       backup.left_out.join(', '),

@@ -43,7 +43,7 @@ pub(crate) fn backups(list: &List<Backup>) -> String {
         .column(">SIZE", |it| bytes(it.bytes))
         .column(">ADDED", |it| bytes(it.added_bytes))
         .column(">PAUSE", |it| optional(it.pause_ms.map(|ms| format!("{ms} ms"))))
-        .column("VOLUMES", |it| joined(&it.names, ","))
+        .column("VOLUMES", |it| if it.is_dump { "(dump)".into() } else { joined(&it.names, ",") })
         .render("the store has none");
     let newest = list.items.first().into_iter().flat_map(|newest| &newest.left_out);
     newest.fold(table, |all, path| all + &paragraph(&format!("not in the newest backup: {}", text(path))))
@@ -63,8 +63,8 @@ fn copied(done: &VolumesCopied, verb: &str, what: String) -> String {
     let names = joined(&done.backup.names, ", ");
     let task = full_name(&done.owner, &done.job, Some(done.index));
     let noun = if done.backup.names.len() == 1 { "volume" } else { "volumes" };
-    let mut lines =
-        paragraph(&format!("{verb} the {noun} {names} of {task} ({}) {what}", bytes(done.backup.bytes)));
+    let data = if done.backup.is_dump { "a dump".into() } else { format!("the {noun} {names}") };
+    let mut lines = paragraph(&format!("{verb} {data} of {task} ({}) {what}", bytes(done.backup.bytes)));
     lines.extend(done.backup.left_out.iter().map(|path| paragraph(&format!("not {verb}: {}", text(path)))));
     lines.extend(done.warning.iter().map(|warning| paragraph(&format!("note: {}", text(warning)))));
     lines
@@ -72,6 +72,10 @@ fn copied(done: &VolumesCopied, verb: &str, what: String) -> String {
 
 pub(crate) fn backed_up(done: &VolumesCopied) -> String {
     let backup = &done.backup;
+    if backup.is_dump {
+        let added = bytes(backup.added_bytes);
+        return copied(done, "saved", format!("as {}: {added} added, without a pause", short(backup)));
+    }
     let pause = backup.pause_ms.map_or("no task ran".into(), |ms| format!("the task paused for {ms} ms"));
     copied(done, "backed up", format!("as {}: {} added, {pause}", short(backup), bytes(backup.added_bytes)))
 }

@@ -19,6 +19,8 @@ const MAX_SCHEDULE_BYTES: usize = 400;
 pub struct BackupPolicy {
     /// The schedule. Without one, backups are only made on request.
     pub schedule: Option<BackupSchedule>,
+    /// A command whose output is stored in place of the volumes while the task runs. Empty if there is none.
+    pub dump: Vec<String>,
     /// How many backups to keep for each index.
     pub keep: u32,
     /// The longest time for which a backup freezes a task.
@@ -31,6 +33,7 @@ impl Default for BackupPolicy {
     fn default() -> Self {
         BackupPolicy {
             schedule: None,
+            dump: Vec::new(),
             keep: DEFAULT_KEPT_BACKUPS,
             max_pause_ms: DEFAULT_MAX_PAUSE_MS,
             before: Vec::new(),

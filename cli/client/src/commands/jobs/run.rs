@@ -185,7 +185,13 @@ pub(crate) fn print_notes<'a>(notes: impl IntoIterator<Item = &'a String>) {
 /// Warns about host paths that scheduled backups will skip. This happens at submission, because nobody reads
 /// a scheduled backup's output.
 fn note_paths_without_backup(job: &Job) {
-    for volume in job.task.container.volumes.iter().filter(|_| job.backup.schedule.is_some()) {
+    for volume in job
+        .task
+        .container
+        .volumes
+        .iter()
+        .filter(|_| job.backup.schedule.is_some() && job.backup.dump.is_empty())
+    {
         if let (Source::Host(source), true) = (&volume.source, volume.write) {
             let note = format!(
                 "note: the backups of {} leave out {}, because {source} is a path of the node; only named volumes are backed up",

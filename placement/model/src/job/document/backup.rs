@@ -22,18 +22,19 @@ pub(super) fn read(job: &Table<'_>) -> Result<BackupPolicy, DocumentError> {
         schedule.calendar().map_err(|why| f.hinted(format_args!("is not valid: {why}"), hint))?;
         policy.schedule = Some(schedule);
     }
+    table.read("dump", &mut policy.dump, command)?;
     table.read("keep", &mut policy.keep, |f| f.integer_u32(1..=MAX_KEPT_BACKUPS))?;
     table.read("max_pause", &mut policy.max_pause_ms, |f| duration(f, 100..=MAX_PAUSE_MS))?;
     Ok(policy)
 }
 
-/// Rejects backup settings on a job without its own named volumes, which would silently get no backups.
+/// Rejects backup settings on a job without a dump command or its own named volumes, which would silently get no backups.
 pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let Some(f) = BACKUP_KEYS.iter().find_map(|key| table.get(key)) else { return Ok(()) };
     let containers = job.templates().map(|task| &task.container);
     let holders = containers.filter(|it| it.volumes_of.as_ref().is_none_or(|holder| *holder == job.name));
     let mut own = holders.flat_map(|it| &it.volumes);
-    if own.any(|volume| matches!(volume.source, Source::Name(_))) {
+    if !job.backup.dump.is_empty() || own.any(|volume| matches!(volume.source, Source::Name(_))) {
         return Ok(());
     }
     let hint = "give it one in [task]: volumes = [{ name = \"data\", path = \"/data\" }]";

@@ -262,6 +262,12 @@ pub(crate) static BACKUP: Keys = Keys {
             Form::Text,
             "When to back up, in UTC: `\"@hourly\"`, `\"30 2 * * *\"` or `\"@every 10m\"`. Default: only by command.",
         ),
+        key(
+            "dump",
+            TEXTS,
+            "A command that runs in the task. Its standard output is stored in place of the volumes, and the task is not paused. If the command fails, so does the backup.",
+        )
+        .since_level(2),
         key("keep", Form::Whole, "How many backups to keep for each task. Default 24.").within(1, 1_000),
         key("max_pause", Form::Time, "A backup fails if it would freeze the task for longer. Default `30s`."),
     ],
