@@ -144,6 +144,75 @@ fn a_running_task_is_backed_up_to_s3_and_restored_and_restic_reads_the_backup() 
     refused(&node, "volume backup db/0", "before_backup has failed");
 }
 
+/// The `[backup]` table of a job whose dump is the output of a shell script.
+fn dump_table(script: &str) -> String {
+    format!("backup = {{ keep = 1, dump = ['/busybox', 'sh', '-c', '{script}'] }}")
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_dump_is_kept_only_if_its_command_succeeds_and_never_displaces_the_volumes() {
+    let (node, password) = node_with_password();
+    let store = tempfile::tempdir().unwrap();
+    set_directory(&node, store.path(), &password);
+    let idle = COUNTER.replace("; done", "; /busybox sleep 1; done");
+    node.run_job(&format!("name = 'db'\n{}{idle}", dump_table("/busybox sh /data/script")));
+    let script = node.dir.path().join("data/volumes/root/db/0/data/script");
+    let listed = || document(&node, "volume backups db/0")["items"].take();
+
+    // Several chunks, the last of which is short.
+    fs::write(&script, "/busybox seq 500000").unwrap();
+    let output: String = (1..=500_000).map(|number| number.to_string() + "\n").collect();
+    let first = document(&node, "volume backup db/0")["backup"].take();
+    assert_eq!((&first["is_dump"], &first["pause_ms"]), (&json!(true), &Value::Null));
+    assert_eq!(first["bytes"], output.len());
+    let restored = node.dir.path().join("restored");
+    let mut restic = Command::new("restic");
+    restic.args(["--no-cache", "-p", &password, "-r"]).arg(store.path().join("volumes/root/db/0"));
+    restic.args(["restore", "latest", "--tag", "covey", "--target"]).arg(&restored);
+    done(restic);
+    assert!(fs::read_to_string(restored.join("dump")).unwrap() == output);
+
+    fs::write(&script, "echo half; echo no such table >&2; exit 3").unwrap();
+    refused(&node, "volume backup db/0", "exited with code 3: no such table");
+    fs::write(&script, "true").unwrap();
+    refused(&node, "volume backup db/0", "wrote nothing");
+    assert_eq!(listed(), json!([first]));
+    refused(&node, "volume restore db/0 --replace", "is a dump");
+
+    fs::write(&script, "echo rows").unwrap();
+    ok(&node, "stop db/0 --wait");
+    let volumes = document(&node, "volume backup db/0")["backup"].take();
+    assert_eq!(listed(), json!([volumes, first]));
+    ok(&node, "restart db/0");
+    node.until("db/0", |task| task["state"] == "running");
+    let second = document(&node, "volume backup db/0")["backup"].take();
+    assert_eq!(listed(), json!([second, volumes]));
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_task_without_volumes_is_dumped_and_cancelling_kills_the_command() {
+    let (node, password) = node_with_password();
+    let store = tempfile::tempdir().unwrap();
+    set_directory(&node, store.path(), &password);
+    let task = "[task]\nimage = 'file:///bin/busybox'\nsettle = '0s'\ngrace = '0s'\ncommand = ['/busybox', 'sleep', '9999']";
+    node.run_job(&format!("name = 'db'\n{}\n{task}", dump_table("echo half; /busybox sleep 7777")));
+    let is_dumping = || ok(&node, "exec db/0 -- /busybox ps").contains("7777");
+    let mut client = command(node.dir.path(), &["volume", "backup", "db/0"]).spawn().unwrap();
+    until("the command runs", is_dumping);
+    client.kill().unwrap();
+    client.wait().unwrap();
+    until("the command is killed", || !is_dumping());
+    assert_eq!(document(&node, "volume backups db/0")["items"], json!([]));
+
+    node.run_job(&format!("name = 'cache'\n{}\n{task}", dump_table("echo rows")));
+    assert!(ok(&node, "volume backup cache/0").contains("saved a dump"));
+    let scheduled = dump_table("echo rows").replace("keep = 1", "schedule = '@every 2s'");
+    node.run_job(&format!("name = 'often'\n{scheduled}\n{task}"));
+    until("the schedule makes a dump", || document(&node, "volume backups often/0")["items"] != json!([]));
+}
+
 #[testing::needs(root, tools)]
 #[test]
 fn schedules_make_copies_and_doctor_reports_a_store_that_is_full() {

@@ -3,6 +3,7 @@
 //! run and used. Needs root.
 
 mod controller;
+mod dumps;
 mod examples;
 mod layers;
 mod programs;

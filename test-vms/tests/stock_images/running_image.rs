@@ -5,7 +5,7 @@ use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
     path::PathBuf,
-    process::Output,
+    process::{Command, Output},
     time::{Duration, Instant},
 };
 
@@ -47,6 +47,22 @@ impl RunningImage {
         let output = self.output(args);
         assert!(output.status.success(), "covey {args:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Runs a line of bash in which `covey` is the node's client.
+    pub(crate) fn shell(&self, line: &str) -> Output {
+        let covey = self.node.covey(&[]);
+        let script =
+            format!("set -o pipefail; client=(\"$@\"); covey() {{ \"${{client[@]}}\" \"$@\"; }}; {line}");
+        let mut bash = Command::new("bash");
+        bash.args(["-c", &script, "bash"]).arg(covey.get_program()).args(covey.get_args());
+        for (name, value) in covey.get_envs() {
+            match value {
+                Some(value) => bash.env(name, value),
+                None => bash.env_remove(name),
+            };
+        }
+        bash.output().unwrap()
     }
 
     fn name(&self) -> String {

@@ -70,7 +70,8 @@ pub(super) async fn refuse_dump(
     task: &VolumeKey,
     wanted: Option<&str>,
 ) -> Result<(), Refusal> {
-    let all = list(backups, by, task).await?.items;
+    // The restore reports a problem of the store itself, and it rejects a dump too, but without advice.
+    let all = list(backups, by, task).await.map(|listed| listed.items).unwrap_or_default();
     let chosen = all.iter().find(|backup| backup.id.starts_with(wanted.unwrap_or_default()));
     let Some(Backup { id, .. }) = chosen.filter(|backup| backup.is_dump) else { return Ok(()) };
     let mut hint = format!(

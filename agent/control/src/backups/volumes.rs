@@ -208,8 +208,8 @@ pub async fn restore(
     on: Option<String>,
     replace: bool,
 ) -> Result<VolumesCopied, Refusal> {
-    let on = on.map(|name| find_node(&backups.cell.state(), &name)).transpose()?;
     owned::refuse_dump(backups, by, volume_key, backup.as_deref()).await?;
+    let on = on.map(|name| find_node(&backups.cell.state(), &name)).transpose()?;
     let mut alive = holders(backups, volume_key).await?;
     alive.retain(|holder| backups.cell.peers.is_alive(holder.node));
     for holder in &alive {

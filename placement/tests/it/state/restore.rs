@@ -225,6 +225,8 @@ fn the_keys_of_backups_need_a_volume_and_make_no_new_version() {
     [1, 2].iter().for_each(|keep| apply(&mut ledger, submission("db", with(json!({"keep": keep})))));
     let record = &ledger.jobs[&job("ann", "db")];
     assert_eq!((record.version.number, record.job().unwrap().backup.keep), (1, 2));
+    let dump = submission("db", json!({"backup": {"dump": ["pg_dump"]}})).documents()[0].1.clone();
+    assert_eq!(Job::from_submission(&dump).unwrap().backup.dump, ["pg_dump"], "a dump needs no volume");
     for (document, why) in [
         (with(json!({"schedule": "0 0 30 2 *"})), "none of its months"),
         (with(json!({"keep": 0})), "keep"),
