@@ -12,7 +12,7 @@ use std::{
     ops::{Index, RangeBounds},
 };
 
-use ledger::{Holder, IndexName, Update};
+use ledger::{Holder, IndexName, Ledger, Update};
 use model::{
     capacity::FreeCapacity,
     gpu_pool::{GPU, GpuClaim, GpuPools},
@@ -148,6 +148,13 @@ pub struct SentStep {
 }
 
 impl View {
+    /// Returns a node's finding that a backup of the job's volumes needed too long a pause.
+    pub fn refused_backup(&self, ledger: &Ledger, job: &JobKey) -> Option<&Problem> {
+        let holders = ledger.volumes.of_job(job).filter_map(|(_, record)| self.nodes.get(&record.copy.node));
+        let mut findings = holders.filter_map(|node| node.info.as_ref()).flat_map(|info| &info.findings);
+        findings.find(|it| it.kind == ProblemKind::BackupPause && it.topic == Some(job.to_string()))
+    }
+
     /// Returns what the proxies' metrics say about the current stage of a job's update.
     pub fn proxy_gate(&self, job: Uid, update: &Update) -> Option<&GateReport> {
         let verdict = self.proxy_gates.get(&job)?;

@@ -133,6 +133,7 @@ pub(crate) fn backup(request: &Request, cgroups: &[PathBuf]) -> Result<()> {
         Calls::Threads,
         Calls::ReadFiles,
         Calls::WriteFiles,
+        Calls::CloneFiles,
         Calls::RestoreFiles,
         Calls::UseSockets,
         Calls::Connect,

@@ -14,6 +14,7 @@ mod allowance;
 pub mod child;
 mod confine;
 pub mod dump;
+mod estimate;
 mod fuzzing;
 mod nodes;
 mod parallel;
@@ -164,6 +165,8 @@ pub enum Fault {
     /// The store's URL or password is wrong.
     Settings,
     NoBackup,
+    /// The writers would be frozen for longer than [`Save::max_pause_ms`]. The message never contains file names.
+    LongPause,
     /// The backup does not fit into its [`Allowance`].
     Limit,
     /// A problem with the files on this node, or with the tasks that write to them.

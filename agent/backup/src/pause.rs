@@ -13,9 +13,11 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Result};
+use crate::{Error, Fault, Result};
 
 const FROZEN_CHECK_INTERVAL: Duration = Duration::from_micros(500);
+/// The time that is reserved for thawing, unless it is more than a tenth of the pause.
+const THAW_MARGIN: Duration = Duration::from_millis(200);
 
 /// The cgroups that this process has frozen.
 static FROZEN: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
@@ -24,6 +26,7 @@ static FROZEN: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Moment {
     BeforePause,
+    /// Also used to ask for the writers without beginning a pause.
     AfterPause,
 }
 
@@ -86,30 +89,46 @@ fn freeze(cgroups: &[PathBuf], until: Instant) -> Result<()> {
     Ok(())
 }
 
-/// Runs `work` while the writers are frozen.
+/// The time that is available for work in a pause that must not exceed `most`.
+pub(crate) fn usable(most: Duration) -> Duration {
+    most - THAW_MARGIN.min(most / 10)
+}
+
+/// Fails if there are writers, and work that takes `estimate` does not fit into a pause of `most`.
+pub(crate) fn check_estimate(writers: &mut dyn Writers, most: Duration, estimate: Duration) -> Result<()> {
+    if estimate <= usable(most) || !writers.cgroups(Moment::AfterPause)?.iter().any(|cgroup| cgroup.exists())
+    {
+        return Ok(());
+    }
+    let text = format!("the task would be frozen for about {estimate:.1?}, and `max_pause` is {most:?}");
+    Err(Error::new(Fault::LongPause, text))
+}
+
+/// Runs `work` while the writers are frozen. If there are any, `work` gets the time at which they will be thawed.
 ///
 /// # Errors
 /// Fails if `work` fails or does not finish within `most`.
 pub(crate) fn paused<T>(
     writers: &mut dyn Writers,
     most: Duration,
-    work: impl FnOnce() -> Result<T>,
+    work: impl FnOnce(Option<Instant>) -> Result<T>,
 ) -> Result<Paused<T>> {
     let mut cgroups = writers.cgroups(Moment::BeforePause)?;
     cgroups.retain(|cgroup| cgroup.exists());
     let cgroups = &cgroups;
     let begun = Instant::now();
+    let deadline = begun + usable(most);
     let (result, has_held, length) = thread::scope(|scope| {
         // A panic also drops the sender, which thaws the writers.
         let (working, done) = mpsc::channel::<()>();
         // Thaw from a separate thread, because `work` may hang on disk I/O.
         let guard = move || {
             // The writers are thawed whether the work finished or timed out.
-            let _ = done.recv_timeout(most);
+            let _ = done.recv_timeout(deadline.saturating_duration_since(Instant::now()));
             thaw(cgroups);
         };
         scope.spawn(guard);
-        let result = freeze(cgroups, begun + most).and_then(|()| work());
+        let result = freeze(cgroups, deadline).and_then(|()| work((!cgroups.is_empty()).then_some(deadline)));
         let has_held = cgroups.iter().all(|cgroup| is_frozen(cgroup));
         drop(working);
         (result, has_held, begun.elapsed())
@@ -118,11 +137,10 @@ pub(crate) fn paused<T>(
     let is_new = |cgroup: &PathBuf| cgroup.exists() && !cgroups.contains(cgroup);
     let has_held = !writers.cgroups(Moment::AfterPause)?.iter().any(is_new) && has_held;
     let length = (!cgroups.is_empty()).then_some(length);
-    if length.is_some_and(|length| length >= most) {
-        let text = format_args!(
-            "the last pass needs a pause of more than {most:?}, which is the job's `backup.max_pause`"
-        );
-        return Err(Error::local(text));
+    if length.is_some_and(|length| length >= usable(most)) {
+        let text =
+            format!("the copy was not complete when the task had to be thawed, as `max_pause` is {most:?}");
+        return Err(Error::new(Fault::LongPause, text));
     }
     Ok(Paused { result: has_held.then_some(result).transpose()?, length })
 }

@@ -2,8 +2,9 @@
 //!
 //! 1. Files that are unchanged since the last backup are skipped. If there is a lot of other cold data, it is
 //!    uploaded directly.
-//! 2. All remaining files are copied to the local disk while the writers run.
-//! 3. The writers are frozen, and the copies are compared with the files and patched.
+//! 2. All remaining files are copied or cloned to the local disk while the writers run. If that shows that the next
+//!    step would take too long, the backup fails.
+//! 3. The writers are frozen, and the copies are compared with the files and patched, or cloned again.
 //! 4. The writers resume, and the copies are uploaded to the store.
 
 use std::{
@@ -23,8 +24,10 @@ use rustic_core::{
 use sys::pace;
 
 use crate::{
-    Error, Fault, Outcome, Result, Save, Writers, nodes,
-    pause::paused,
+    Error, Fault, Outcome, Result, Save, Writers,
+    estimate::Pass,
+    nodes,
+    pause::{check_estimate, paused, usable},
     repository::{COMPLETE, INCOMPLETE, Indexed, ORDER, ORIGIN, OWNER, PAUSE, Repo, describe, order_ms},
     scan::{Entry, Kind, Source, track_writes},
     stage::Stage,
@@ -33,8 +36,6 @@ use crate::{
 /// The maximum number of pauses to attempt, and of copy passes before each pause.
 const MAX_PAUSES: u32 = 4;
 const MAX_PASSES: u32 = 3;
-/// If a pass takes longer than this, enough may have changed that another pass would shorten the pause.
-const SHORT_PASS: Duration = Duration::from_secs(3);
 
 /// The age and size thresholds that decide how files are copied.
 pub(crate) struct Thresholds {
@@ -267,21 +268,13 @@ fn cut(
 ) -> Result<Cut> {
     let max_bytes = save.allowance.as_ref().and_then(|allowance| allowance.stage_bytes);
     let mut stage = Stage::new(save.stage.clone(), max_bytes.unwrap_or(u64::MAX));
+    let max_pause = Duration::from_millis(save.max_pause_ms);
     let mut longest_pause = None;
     for attempt in 1..=MAX_PAUSES {
-        for _ in 0..MAX_PASSES {
-            let begun = Instant::now();
-            let entries = source.list()?;
-            let files = parent.lacks(&entries);
-            stage.retain(&files);
-            let written = stage.update(source, &files, Some(thresholds.min_age))?;
-            // Only the first pass gives way. Slow later passes would leave more changes for the pause.
-            pace::set_urgent(true);
-            if written <= thresholds.few_bytes || begun.elapsed() < SHORT_PASS {
-                break;
-            }
-        }
-        let pause = paused(writers, Duration::from_millis(save.max_pause_ms), || {
+        let estimate = catch_up(&mut stage, thresholds, source, parent, usable(max_pause))?;
+        check_estimate(writers, max_pause, estimate)?;
+        let pause = paused(writers, max_pause, |deadline| {
+            stage.deadline = deadline;
             let time = Timestamp::now();
             let entries = source.list()?;
             let files = parent.lacks(&entries);
@@ -301,6 +294,39 @@ fn cut(
     Err(Error::local(format_args!(
         "gave up after {MAX_PAUSES} pauses: each time, a task that uses the volumes started or kept running"
     )))
+}
+
+/// Updates the copies while the writers run, and returns how long the pass in the pause will take. `limit` is the time
+/// that is available for that.
+fn catch_up(
+    stage: &mut Stage,
+    thresholds: &Thresholds,
+    source: &Source,
+    parent: &Parent,
+    limit: Duration,
+) -> Result<Duration> {
+    stage.deadline = None;
+    let mut entries = source.list()?;
+    let mut last: Option<Pass> = None;
+    for _ in 0..MAX_PASSES {
+        let files = parent.lacks(&entries);
+        stage.retain(&files);
+        let read_bytes = stage.stale_bytes(&files);
+        let begun = Instant::now();
+        let written_bytes = stage.update(source, &files, Some(thresholds.min_age))?;
+        let time = begun.elapsed();
+        // Only the first pass gives way. Slow later passes would leave more changes for the pause.
+        pace::set_urgent(true);
+        entries = source.list()?;
+        let stale_bytes = stage.stale_bytes(&parent.lacks(&entries));
+        let pass =
+            Pass { read_bytes, written_bytes, time, stale_bytes, listing_time: begun.elapsed() - time };
+        let previous = last.replace(pass);
+        if pass.is_enough(previous, limit, thresholds.few_bytes) {
+            break;
+        }
+    }
+    Ok(last.unwrap_or_default().estimate())
 }
 
 /// Writes an incomplete snapshot.

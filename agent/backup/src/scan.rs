@@ -162,6 +162,11 @@ pub(crate) fn track_writes(file: &File) -> bool {
         && unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0
 }
 
+/// Whether the file is on a kind of file system that can have reflinks.
+pub(crate) fn may_have_reflinks(file: &File) -> bool {
+    fstatfs(file).is_ok_and(|stat| [XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC].contains(&stat.filesystem_type()))
+}
+
 /// The directory whose subdirectories are copied.
 pub(crate) struct Source {
     dir: File,

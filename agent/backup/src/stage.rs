@@ -1,5 +1,5 @@
 //! Stages copies of changing files on the local disk. The last pass only compares against these copies, so it
-//! never waits for the store.
+//! never waits for the store. Where the file system has reflinks, a copy is a clone, and nothing is compared.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -13,7 +13,7 @@ use std::{
     path::PathBuf,
     sync::atomic::{AtomicU64, Ordering},
     thread::available_parallelism,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use nix::{
@@ -24,7 +24,7 @@ use sys::pace;
 
 use crate::{
     Error, Result, parallel,
-    scan::{Entry, FileId, Source, Stamp, is_gone, track_writes},
+    scan::{Entry, FileId, Source, Stamp, is_gone, may_have_reflinks, track_writes},
     space,
 };
 
@@ -43,11 +43,20 @@ pub(crate) struct Stage {
     /// The data in all copies.
     bytes: AtomicU64,
     max_bytes: u64,
+    /// The time at which [`Stage::update`] gives up, because the writers are no longer frozen.
+    pub(crate) deadline: Option<Instant>,
+}
+
+/// The state of a copy before its content is compared.
+struct Prepared {
+    /// Whether any later write to the original changes its stamp.
+    is_trusted: bool,
+    is_clone: bool,
 }
 
 impl Stage {
     pub(crate) fn new(dir: PathBuf, max_bytes: u64) -> Stage {
-        Stage { dir, copies: HashMap::new(), bytes: AtomicU64::new(0), max_bytes }
+        Stage { dir, copies: HashMap::new(), bytes: AtomicU64::new(0), max_bytes, deadline: None }
     }
 
     pub(crate) fn path(&self, id: FileId) -> PathBuf {
@@ -62,6 +71,12 @@ impl Stage {
     /// Returns the allocated size of the files that have not been copied yet.
     pub(crate) fn missing_bytes(&self, files: &[&Entry]) -> u64 {
         files.iter().filter(|file| !self.copies.contains_key(&file.id)).map(|file| file.allocated).sum()
+    }
+
+    /// Returns the amount of data that [`Stage::update`] would handle. Each file counts as one page more than it has.
+    pub(crate) fn stale_bytes(&self, files: &[&Entry]) -> u64 {
+        let stale = files.iter().filter(|file| !self.is_current(file));
+        stale.map(|file| file.allocated + PAGE_BYTES as u64).sum()
     }
 
     /// Deletes all copies except those of `files`.
@@ -91,20 +106,18 @@ impl Stage {
         let mut seen = HashSet::new();
         let mut files = files.to_vec();
         files.retain(|file| !self.is_current(file) && seen.insert(file.id));
-        space::check(&self.dir, self.missing_bytes(&files))?;
         let threads = available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
-        let mut trusted = parallel::map(&files, threads, |file| {
-            let path = self.path(file.id);
-            let copy = File::options().write(true).create(true).truncate(false).open(&path);
-            copy.and_then(|copy| copy.set_len(file.stamp.size)).map_err(Error::file("copy", &file.path))?;
-            let is_old = min_age.is_some_and(|age| file.age >= age);
-            Ok(is_old && source.read(file).is_ok_and(|file| track_writes(&file)))
+        let mut prepared = parallel::map(&files, threads, |file| {
+            self.prepare(source, file, min_age).map_err(Error::file("copy", &file.path))
         })?;
+        let to_compare = || files.iter().enumerate().filter(|(at, _)| !prepared[*at].is_clone);
+        let compared: Vec<&Entry> = to_compare().map(|(_, file)| *file).collect();
+        space::check(&self.dir, self.missing_bytes(&compared))?;
         let parts_of = |(at, file): (usize, &&Entry)| {
             let size = file.stamp.size;
             (0..size).step_by(PART_BYTES as usize).map(move |start| (at, start..size.min(start + PART_BYTES)))
         };
-        let parts: Vec<_> = files.iter().enumerate().flat_map(parts_of).collect();
+        let parts: Vec<_> = to_compare().flat_map(parts_of).collect();
         let written = parallel::map(&parts, threads, |(at, range)| {
             space::check(&self.dir, 0)?;
             match self.update_part(source, files[*at], range.clone()) {
@@ -117,12 +130,62 @@ impl Stage {
             }
         })?;
         for ((at, _), written) in parts.iter().zip(&written) {
-            trusted[*at] &= written.is_some();
+            prepared[*at].is_trusted &= written.is_some();
         }
         self.copies.extend(
-            files.iter().zip(trusted).map(|(file, trusted)| (file.id, trusted.then_some(file.stamp))),
+            files.iter().zip(prepared).map(|(file, copy)| (file.id, copy.is_trusted.then_some(file.stamp))),
         );
         Ok(written.into_iter().flatten().sum())
+    }
+
+    /// Creates the copy with the file's length, and clones the file if that is possible.
+    fn prepare(&self, source: &Source, entry: &Entry, min_age: Option<Duration>) -> io::Result<Prepared> {
+        self.check_deadline()?;
+        let copy = File::options().write(true).create(true).truncate(false).open(self.path(entry.id))?;
+        copy.set_len(entry.stamp.size)?;
+        // The comparison reports the error, unless the file has merely disappeared.
+        let Ok(file) = source.read(entry) else { return Ok(Prepared { is_trusted: false, is_clone: false }) };
+        let is_trusted = min_age.is_some_and(|age| entry.age >= age) && track_writes(&file);
+        let is_clone = self.try_clone(&file, &copy, entry.stamp.size)?;
+        if is_clone && min_age.is_some() && !is_trusted {
+            // This clone only measured the time. While it exists, each write fragments the file, which slows the next one.
+            copy.set_len(0)?;
+        }
+        Ok(Prepared { is_trusted, is_clone })
+    }
+
+    /// Makes `copy` share the data of `file`. Returns false if that is impossible.
+    ///
+    /// Cloning blocks the file's writers, even after they are thawed. So this first writes back the dirty pages, which
+    /// cloning would otherwise do, and then clones one part at a time.
+    fn try_clone(&self, file: &File, copy: &File, size: u64) -> io::Result<bool> {
+        if !may_have_reflinks(file) || !track_writes(file) {
+            return Ok(false);
+        }
+        for offset in (0..size).step_by(PART_BYTES as usize) {
+            self.check_deadline()?;
+            let range = libc::file_clone_range {
+                src_fd: file.as_raw_fd().into(),
+                src_offset: offset,
+                // Zero means up to the end of the file, which need not be the end of a block.
+                src_length: if offset + PART_BYTES < size { PART_BYTES } else { 0 },
+                dest_offset: offset,
+            };
+            // SAFETY: both descriptors are open, and `range` has the type that the request expects.
+            let clone_part =
+                || unsafe { libc::ioctl(copy.as_raw_fd(), libc::FICLONERANGE, &raw const range) };
+            if pace::step(clone_part) != 0 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn check_deadline(&self) -> io::Result<()> {
+        if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            return Err(ErrorKind::TimedOut.into());
+        }
+        Ok(())
     }
 
     fn update_part(&self, source: &Source, entry: &Entry, range: Range<u64>) -> io::Result<u64> {
@@ -137,6 +200,7 @@ impl Stage {
         let mut old = vec![0; most];
         let mut written = 0;
         for offset in range.clone().step_by(BLOCK_BYTES) {
+            self.check_deadline()?;
             let length = most.min((range.end - offset) as usize);
             let new = &mut new[..length];
             let old = &mut old[..length];
@@ -214,6 +278,27 @@ pub(crate) fn write_differences(file: &File, offset: u64, new: &[u8], old: &[u8]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    /// Run this with `TMPDIR` on XFS to test clones.
+    #[test]
+    fn a_copy_follows_a_file_of_several_parts_until_the_deadline() {
+        let volumes = tempfile::tempdir().unwrap();
+        let copies = tempfile::tempdir().unwrap();
+        fs::create_dir(volumes.path().join("v")).unwrap();
+        let path = volumes.path().join("v/file");
+        let file = File::create(&path).unwrap();
+        let source = Source::open(volumes.path()).unwrap();
+        let mut stage = Stage::new(copies.path().into(), u64::MAX);
+        for (size, min_age) in [(PART_BYTES + 9, Some(Duration::MAX)), (PART_BYTES + 5, None), (7, None)] {
+            file.set_len(size).unwrap();
+            file.write_all_at(b"end", size - 3).unwrap();
+            let entry = source.list().unwrap().remove(1);
+            stage.update(&source, &[&entry], min_age).unwrap();
+            assert!(min_age.is_some() || fs::read(stage.path(entry.id)).unwrap() == fs::read(&path).unwrap());
+        }
+        stage.deadline = Some(Instant::now());
+        assert!(stage.update(&source, &[&source.list().unwrap()[1]], None).is_err());
+    }
 
     #[test]
     fn data_that_moves_through_a_sparse_file_cannot_grow_the_stage_beyond_its_limit() {

@@ -369,14 +369,15 @@ fn writers_are_thawed_when_the_time_is_over_and_one_that_ran_spoils_the_pause() 
     let is_frozen = || fs::read_to_string(first.join("cgroup.freeze")).unwrap() == "1\n";
     let mut writers = At(|_| vec![first.clone()]);
     let long = Duration::from_secs(60);
-    let held = pause::paused(&mut writers, long, || Ok(is_frozen())).unwrap();
+    let held = pause::paused(&mut writers, long, |_| Ok(is_frozen())).unwrap();
     assert_eq!((held.result, held.length.is_some(), is_frozen()), (Some(true), true, false));
-    let thaw = || Ok(fs::write(first.join("cgroup.freeze"), "0").is_ok());
+    let thaw = |_| Ok(fs::write(first.join("cgroup.freeze"), "0").is_ok());
     assert_eq!(pause::paused(&mut writers, long, thaw).unwrap().result, None);
     let mut joined =
         At(|moment| vec![if moment == Moment::BeforePause { first.clone() } else { second.clone() }]);
-    assert_eq!(pause::paused(&mut joined, long, || Ok(())).unwrap().result, None);
-    let hangs = || {
+    assert_eq!(pause::paused(&mut joined, long, |_| Ok(())).unwrap().result, None);
+    let hangs = |deadline: Option<std::time::Instant>| {
+        assert!(deadline.unwrap() <= std::time::Instant::now() + Duration::from_millis(450));
         while is_frozen() {
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -384,5 +385,9 @@ fn writers_are_thawed_when_the_time_is_over_and_one_that_ran_spoils_the_pause() 
     };
     let late = pause::paused(&mut writers, Duration::from_millis(500), hangs).err().unwrap();
     assert!(late.text.contains("max_pause"), "{late}");
+    assert_eq!(late.fault, Fault::LongPause);
+    assert_eq!(pause::check_estimate(&mut writers, long, long).unwrap_err().fault, Fault::LongPause);
+    pause::check_estimate(&mut writers, long, long / 2).unwrap();
+    pause::check_estimate(&mut At(|_| Vec::new()), long, long * 2).unwrap();
     [&first, &second].iter().for_each(|dir| fs::remove_dir(dir).unwrap());
 }

@@ -24,7 +24,10 @@ pub(crate) const STATUSES: [(StatusCode, &[ErrorCode]); 11] = [
     (StatusCode::FORBIDDEN, &[ErrorCode::Denied]),
     (StatusCode::NOT_FOUND, &[ErrorCode::NotFound]),
     (StatusCode::METHOD_NOT_ALLOWED, &[ErrorCode::WrongMethod]),
-    (StatusCode::CONFLICT, &[ErrorCode::Conflict, ErrorCode::Removed, ErrorCode::HasMajority]),
+    (
+        StatusCode::CONFLICT,
+        &[ErrorCode::Conflict, ErrorCode::Removed, ErrorCode::HasMajority, ErrorCode::LongPause],
+    ),
     (StatusCode::PAYLOAD_TOO_LARGE, &[ErrorCode::TooLarge]),
     (StatusCode::UNPROCESSABLE_ENTITY, &[ErrorCode::Failed, ErrorCode::Unsupported]),
     (StatusCode::TOO_MANY_REQUESTS, &[ErrorCode::OverQuota, ErrorCode::Busy]),

@@ -311,6 +311,28 @@ fn the_placer_learns_of_the_volumes_of_a_task_that_could_not_start() {
     assert!((0..3).any(|_| time_to_report() < FIRST_MEASUREMENT), "only the measurement has reported them");
 }
 
+#[testing::needs(root, tools)]
+#[test]
+fn a_backup_that_needs_a_long_pause_is_refused_and_is_a_problem_until_the_task_is_stopped() {
+    let (node, password) = node_with_password();
+    let store = tempfile::tempdir().unwrap();
+    let idle = COUNTER.replace("; done", "; /busybox sleep 9999; done");
+    node.run_job(&format!("name = 'db'\nbackup = {{ max_pause = '100ms' }}{idle}"));
+    set_directory(&node, store.path(), &password);
+    let dir = node.dir.path().join("data/volumes/root/db/0/log");
+    until("the volume exists", || dir.exists());
+    // Even listing these takes too long, on any file system. Links are cheap to create and need no copies.
+    let links: Vec<PathBuf> = (0..60_000).map(|number| dir.join(number.to_string())).collect();
+    links.iter().for_each(|link| std::os::unix::fs::symlink("b", link).unwrap());
+    refused(&node, "volume backup db/0", "would be frozen for about");
+    let shows = |words: &str| text(&node.covey(&words.split(' ').collect::<Vec<_>>())).contains("reflinks");
+    until("the problem is shown", || ["ps", "why", "why db"].into_iter().all(shows));
+    links.iter().for_each(|link| fs::remove_file(link).unwrap());
+    ok(&node, "stop db/0 --wait");
+    ok(&node, "volume backup db/0");
+    until("the problem has ended", || !shows("ps"));
+}
+
 /// Starts backups until it has stopped the process of one during its pause. Returns that process, and the command.
 fn catch_in_pause(node: &Node, is_frozen: &impl Fn() -> bool) -> (Pid, Child) {
     loop {

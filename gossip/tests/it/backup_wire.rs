@@ -105,7 +105,12 @@ fn the_wire_is_as_it_was() {
         lines(requests.map(PeerRequest::Backup).collect()),
         lines(responses.map(|it| PeerResponse::Backup(it.into())).into()),
         lines(vec![Upload::Data { bytes: 9 }, Upload::Hurry, Upload::Install { generation }]),
-        lines(vec![MissedBackup { task: Some((job(), 0)), failure: Some("full".into()), last_ms: Some(1) }]),
+        lines(vec![MissedBackup {
+            task: Some((job(), 0)),
+            failure: Some("full".into()),
+            is_long_pause: false,
+            last_ms: Some(1),
+        }]),
         lines(vec![SavedSecrets {
             count: 1,
             key: None,

@@ -115,6 +115,9 @@ pub struct MissedBackup {
     /// The reason for the failure, in a form that any user may read. `None` if the backup has not finished
     /// yet.
     pub failure: Option<String>,
+    /// Whether the backup needed a longer pause than the job allows. Such a backup need not be a scheduled one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_long_pause: bool,
     /// The last success on this node, in milliseconds since 1970.
     pub last_ms: Option<u64>,
 }

@@ -33,6 +33,8 @@ pub enum ErrorCode {
     Removed,
     /// A majority of the voters is reachable, so the cell needs no recovery.
     HasMajority,
+    /// Copying the volumes would freeze their task for longer than its job's `backup.max_pause`.
+    LongPause,
     /// The request or its response exceeds a size limit.
     TooLarge,
     /// The request was valid, but carrying it out failed.

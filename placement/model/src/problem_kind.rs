@@ -111,6 +111,8 @@ pub enum ProblemKind {
     CannotMirror,
     UnknownCopy,
     Backup,
+    /// A backup needed a longer pause than the job allows. The topic is the job.
+    BackupPause,
     BackupStore,
 
     // The cell as a whole.

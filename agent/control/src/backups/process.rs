@@ -125,6 +125,7 @@ pub(super) async fn run(
             ErrorCode::NotFound,
             Some("`covey volume backups JOB/INDEX` and `covey cell snapshot ls` list what it has"),
         ),
+        Fault::LongPause => (ErrorCode::LongPause, Some(model::job::backup::LONG_PAUSE_HINT)),
         Fault::Limit => (
             ErrorCode::OverQuota,
             Some("keep fewer backups, or ask an admin for more: covey user quota set OWNER backups=SIZE"),

@@ -28,6 +28,8 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The retry delay after a failure, unless the next scheduled time comes sooner.
 const RETRY_INTERVAL_MS: u64 = 300_000;
+/// The minimum delay after a backup needed too long a pause, because finding that out reads all changing files.
+const LONG_PAUSE_RETRY_MS: u64 = 3_600_000;
 /// A backup that has not finished this long after its scheduled time is reported as late.
 const MAX_DELAY_MS: u64 = 3_600_000;
 const MAX_REPORTED: usize = 100;
@@ -35,7 +37,7 @@ const MAX_REPORTED: usize = 100;
 /// What is backed up: the volumes of an index, or the cell if `None`.
 type Target = Option<(JobKey, u32)>;
 
-/// The status of one schedule. Times are in milliseconds since the Unix epoch.
+/// The status of one schedule, or of a refused backup without one. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Status {
@@ -45,6 +47,9 @@ struct Status {
     /// When and why the last attempt has failed.
     failure: Option<(u64, String)>,
     is_late: bool,
+    /// The job's revision, if the last attempt needed too long a pause. Any change of the job may have solved that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refused_revision: Option<u64>,
 }
 
 impl Status {
@@ -57,7 +62,10 @@ impl Status {
         match &mut self.failure {
             Some((failed_ms, _)) => {
                 *failed_ms = now_ms.min(*failed_ms);
-                next(*failed_ms).min(*failed_ms + RETRY_INTERVAL_MS)
+                match self.refused_revision {
+                    Some(_) => next(*failed_ms).max(*failed_ms + LONG_PAUSE_RETRY_MS),
+                    None => next(*failed_ms).min(*failed_ms + RETRY_INTERVAL_MS),
+                }
             }
             None => next(self.since_ms),
         }
@@ -80,6 +88,22 @@ impl Statuses {
         });
     }
 
+    /// Records a backup that needed too long a pause, whether it was scheduled or started by a command.
+    pub(super) fn refused(&self, target: Target, revision: u64, why: String, now_ms: u64) {
+        let mut all = locked(&self.all);
+        let status = all.entry(target).or_insert_with(|| Status { since_ms: now_ms, ..Status::default() });
+        status.failure = Some((now_ms, why));
+        status.refused_revision = Some(revision);
+    }
+
+    /// Turns the refusals of jobs that have changed into ordinary failures, which only a schedule reports and retries.
+    fn forget_refusals(&self, revision_of: impl Fn(&JobKey) -> Option<u64>) {
+        for (target, status) in locked(&self.all).iter_mut() {
+            let revision = target.as_ref().and_then(|(job, _)| revision_of(job));
+            status.refused_revision = status.refused_revision.filter(|refused| Some(*refused) == revision);
+        }
+    }
+
     fn change(&self, target: &Target, change: impl FnOnce(&mut Status)) {
         locked(&self.all).get_mut(target).map(change).unwrap_or_default();
     }
@@ -90,6 +114,7 @@ impl Statuses {
         let report = |(task, status): (&Target, &Status)| MissedBackup {
             task: task.clone(),
             failure: status.failure.clone().map(|(_, why)| why),
+            is_long_pause: status.refused_revision.is_some(),
             last_ms: status.last_ms,
         };
         missed.take(MAX_REPORTED).map(report).collect()
@@ -100,7 +125,7 @@ impl Statuses {
     fn advance(&self, wanted: &BTreeMap<Target, Calendar>, now_ms: u64) -> (Vec<Target>, u64) {
         let mut all = locked(&self.all);
         let mut running = locked(&self.running);
-        all.retain(|target, _| wanted.contains_key(target));
+        all.retain(|target, status| wanted.contains_key(target) || status.refused_revision.is_some());
         let mut due = Vec::new();
         let mut next_ms = u64::MAX;
         for (target, calendar) in wanted {
@@ -143,6 +168,7 @@ pub(crate) async fn run(backups: Arc<Backups>) {
             sleep(MIN_CHECK_INTERVAL).await;
             continue;
         }
+        backups.statuses.forget_refusals(|job| Some(ledger.jobs.get(job)?.revision));
         let is_placer = backups.cell.placer() == Some(backups.cell.me());
         let tasks = backups.node.read(|core| core.unfinished_indexes()).await.unwrap_or_default();
         let wanted =
@@ -206,6 +232,8 @@ async fn attempt(backups: Arc<Backups>, target: Target) {
     let now_ms = clock::now().wall_ms;
     match made {
         Ok(true) => {}
+        // The step has recorded this.
+        Err(why) if why.code == ErrorCode::LongPause => {}
         Ok(false) => {
             statuses.change(&target, |status| *status = Status { since_ms: now_ms, ..Status::default() })
         }
@@ -214,7 +242,10 @@ async fn attempt(backups: Arc<Backups>, target: Target) {
             // output.
             let is_private = why.code == ErrorCode::Failed && target.is_some();
             let why = if is_private { "the volumes could not be copied".into() } else { why.message };
-            statuses.change(&target, |status| status.failure = Some((now_ms, why)));
+            statuses.change(&target, |status| {
+                status.failure = Some((now_ms, why));
+                status.refused_revision = None;
+            });
         }
     }
     locked(&statuses.running).remove(&target);
@@ -245,6 +276,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_refusal_delays_the_schedule_and_is_reported_until_the_job_changes() {
+        let target = Some((JobKey { owner: "ann".into(), name: "db".into() }, 0));
+        let wanted = [(target.clone(), BackupSchedule("* * * * *".into()).calendar().unwrap())].into();
+        let statuses = Statuses::default();
+        statuses.refused(target.clone(), 7, "too long".into(), 0);
+        statuses.forget_refusals(|_| Some(7));
+        statuses.advance(&BTreeMap::new(), 0);
+        assert!(statuses.missed()[0].is_long_pause, "also without a schedule");
+        assert_eq!(statuses.advance(&wanted, RETRY_INTERVAL_MS), (vec![], LONG_PAUSE_RETRY_MS));
+        statuses.forget_refusals(|_| Some(8));
+        assert_eq!(statuses.advance(&wanted, RETRY_INTERVAL_MS).0, [target]);
+        statuses.advance(&BTreeMap::new(), RETRY_INTERVAL_MS);
+        assert_eq!(statuses.missed(), []);
+    }
+
+    #[test]
     fn a_backup_is_started_once_retried_after_a_failure_and_reported_when_it_is_late() {
         const HOUR: u64 = 3_600_000;
         let statuses = Statuses::default();
@@ -253,7 +300,10 @@ mod tests {
         assert_eq!((statuses.advance(&wanted, 24 * HOUR).0, statuses.missed()), (vec![None], vec![]));
         // The store is slow.
         assert_eq!(statuses.advance(&wanted, 26 * HOUR).0, []);
-        assert_eq!(statuses.missed(), [MissedBackup { task: None, failure: None, last_ms: None }]);
+        assert_eq!(
+            statuses.missed(),
+            [MissedBackup { task: None, failure: None, is_long_pause: false, last_ms: None }]
+        );
         statuses.change(&None, |status| status.failure = Some((44 * HOUR, "full".into())));
         locked(&statuses.running).clear();
         assert_eq!(statuses.advance(&wanted, 44 * HOUR), (vec![], 44 * HOUR + RETRY_INTERVAL_MS));

@@ -14,7 +14,7 @@ use host::private_files;
 use model::{
     error::{ErrorCode, Refusal},
     ids::{Generation, Principal, TaskKey},
-    job::backup::BackupPolicy,
+    job::backup::{BackupPolicy, DEFAULT_MAX_PAUSE_MS},
     mirror::MirrorId,
     obstacle::format_amount,
     resources::DISK,
@@ -93,6 +93,7 @@ pub(super) async fn run_claimed(
         // The error is logged, and leftovers are deleted at the agent's next start.
         let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
         local.record(&step, &done);
+        local.report_pause(&done);
         done
     };
     detached(backups, |backups, cancel| run_step(backups, cancel).instrument(span)).await
@@ -248,10 +249,11 @@ impl LocalStep {
         let origin = self.origin().await?.or(dump.is_some().then(|| NO_ORIGIN.into())).ok_or_else(nothing)?;
         let store = store::open(backups).await?;
         let record = backups.cell.state().jobs.get(job).cloned();
+        let max_pause_ms = record.as_ref().map_or(DEFAULT_MAX_PAUSE_MS, |record| record.max_pause_ms());
         let policy = record.as_ref().and_then(|record| record.job().ok()).map(|job| job.backup.clone());
         // If the job was deleted, we do not know how many backups to keep.
         let keep = policy.as_ref().map(|policy| policy.keep);
-        let BackupPolicy { before, max_pause_ms, .. } = policy.unwrap_or_default();
+        let BackupPolicy { before, .. } = policy.unwrap_or_default();
         if let Some(record) = record.filter(|_| !before.is_empty()) {
             self.cancel.or(self.run_before(TaskKey { uid: record.uid, index: *index }, before)).await??;
         }
@@ -357,6 +359,24 @@ impl LocalStep {
         self.check_replaceable(replace).await?;
         blocking(move || volumes.replace(&job, index, &new, generation).map(|()| volumes.request_report()))
             .await
+    }
+
+    /// Makes a backup that needed too long a pause a problem of the job.
+    fn report_pause(&self, done: &Result<BackupResponse, Refusal>) {
+        let Backups { cell, journal, statuses, .. } = &*self.backups;
+        let VolumeKey { job, index } = &self.index;
+        let revision = cell.state().jobs.get(job).map(|record| record.revision);
+        if let (Err(why), Some(revision)) = (done, revision)
+            && why.code == ErrorCode::LongPause
+        {
+            statuses.refused(
+                Some((job.clone(), *index)),
+                revision,
+                why.message.clone(),
+                host::clock::now().wall_ms,
+            );
+            journal.request_self_check();
+        }
     }
 
     fn record(&self, step: &Step, done: &Result<BackupResponse, Refusal>) {

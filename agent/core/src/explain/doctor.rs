@@ -141,6 +141,7 @@ fn of_examined_nodes(facts: &CellFacts) -> Vec<Problem> {
         node::node_findings(facts, node, &mut found);
         found.extend(name_findings(node));
         found.extend(backups::missed(node, facts.now_ms));
+        found.extend(backups::long_pauses(node));
     }
     memory::killed(facts, &mut found);
     node::warnings(facts, &mut found);
@@ -577,7 +578,8 @@ impl SelfCheck {
             found.push(Problem { peer: Some(*id), ..network::clock_conflict(name, "") });
         }
         found.extend(self.relayed.iter().cloned());
-        found.sort_by_key(|problem| problem.severity);
+        // The backups of many jobs must not hide a finding about the node.
+        found.sort_by_key(|problem| (problem.kind == ProblemKind::BackupPause, problem.severity));
         found.truncate(MAX_FINDINGS);
         // Tenants get the room that is left, so that they cannot hide a finding about the node.
         let room = MAX_FINDINGS - found.len();

@@ -71,6 +71,8 @@ impl Active {
         let reports = own().filter_map(|row| row.report.as_ref());
         let stack =
             wanted.record.stored().stack().and_then(|name| self.ledger.stacks.get(&wanted.key.sibling(name)));
+        let refused_backup =
+            self.view.refused_backup(&self.ledger, &wanted.key).filter(|_| !wanted.record.stopped);
         JobSummary {
             name: wanted.key.name.clone(),
             owner: wanted.key.owner.clone(),
@@ -97,6 +99,7 @@ impl Active {
             labels: job.map(|j| j.labels.clone()).unwrap_or_default(),
             published: published.iter().flatten().map(|port| port.mapping()).collect(),
             excluded: self.excluded(wanted),
+            backup_problem: refused_backup.map(|finding| format!("{}; {}", finding.cause, finding.hint)),
             created: rfc3339(wanted.record.created_ms),
             changed: rfc3339(wanted.record.changed_ms),
         }

@@ -331,16 +331,19 @@ fn output_for_people() {
         ("why", why(&read(blocked.clone()))),
         (
             "why, of a job",
-            why_job(&read(list(json!([
-                blocked,
-                alike,
-                web_task(0, "running"),
-                web_task(1, "running"),
-                crashing
-            ])))),
+            why_job(
+                &read(list(json!([
+                    blocked,
+                    alike,
+                    web_task(0, "running"),
+                    web_task(1, "running"),
+                    crashing
+                ]))),
+                None,
+            ),
         ),
-        ("why, of a job that does well", why_job(&read(list(json!([web_task(0, "running")]))))),
-        ("why, of a job without tasks", why_job(&read(list(json!([]))))),
+        ("why, of a job that does well", why_job(&read(list(json!([web_task(0, "running")]))), None)),
+        ("why, of a job without tasks", why_job(&read(list(json!([]))), None)),
         (
             "why not",
             why(&read(

@@ -13,6 +13,8 @@ pub enum Calls {
     ReadFiles,
     /// Open files in any way, and create, flush, rename and delete them.
     WriteFiles,
+    /// Make one open file share the data of another, as a reflink.
+    CloneFiles,
     /// Create links and pipes, and set the owners, modes, times and attributes of files.
     RestoreFiles,
     /// Send and receive on open sockets.
@@ -182,6 +184,7 @@ impl Calls {
             Calls::Threads => threads(),
             Calls::ReadFiles => read_files(),
             Calls::WriteFiles => always(&[WRITE_FILES, processor::WRITE_FILES]),
+            Calls::CloneFiles => vec![ioctl(libc::FICLONERANGE as u32)],
             Calls::RestoreFiles => always(&[RESTORE_FILES, processor::RESTORE_FILES]),
             Calls::UseSockets => always(&[USE_SOCKETS]),
             Calls::Connect => connect(),

@@ -66,6 +66,9 @@ pub struct JobSummary {
     /// The ports that the job has on every node, as `[ADDRESS:]PORT:TARGET[/udp]`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub published: Vec<String>,
+    /// Why the last backup of a task was refused, and what to do about it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_problem: Option<String>,
     /// For a system job, sentences explaining why some nodes have no task.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub excluded: Vec<String>,

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     Answer, CurrentCount, CurrentDocument, JobRecord, Ledger, StoredDocument, UnknownFields, VersionRecord,
     context::Context,
+    level::LEVEL_2_1,
     wording::{excerpt, format_version},
 };
 
@@ -50,7 +51,9 @@ impl Ledger {
                 if record.is_system() {
                     record.nodes = self.inherited_nodes(key);
                 }
+                record.has_short_pause = self.level >= LEVEL_2_1;
                 if let Some(earlier) = self.jobs.get(key) {
+                    record.has_short_pause = earlier.has_short_pause;
                     record.chosen_ports.clone_from(&earlier.chosen_ports);
                     if self.has_releases() {
                         record.follow(at, earlier);

@@ -11,7 +11,12 @@ use std::{
 
 use model::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
-    job::{Band, DocumentError, Job, document::StoredJob, stack::Published},
+    job::{
+        Band, DocumentError, Job,
+        backup::{DEFAULT_MAX_PAUSE_MS, EARLIER_MAX_PAUSE_MS},
+        document::StoredJob,
+        stack::Published,
+    },
     resources::Resources,
     sizing::{Recommendation, Size},
     task::Exit,
@@ -44,6 +49,9 @@ pub struct JobRecord {
     /// Whether the job is new and is waiting for the jobs in its `after`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub queued: bool,
+    /// Whether the job was first created at the ledger level of covey 2.1, which has a shorter default for `max_pause`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_short_pause: bool,
     /// What users have requested for this job during the current freeze.
     pub asked: Option<Box<Asked>>,
     /// The nodes on which a system job should run.
@@ -180,6 +188,12 @@ impl JobRecord {
     /// the error message.
     pub fn job(&self) -> Result<Arc<Job>, DocumentError> {
         self.document.job()
+    }
+
+    /// Returns the longest time for which a backup or a copy may freeze one of the job's tasks.
+    pub fn max_pause_ms(&self) -> u64 {
+        let default = if self.has_short_pause { DEFAULT_MAX_PAUSE_MS } else { EARLIER_MAX_PAUSE_MS };
+        self.job().ok().and_then(|job| job.backup.max_pause_ms).unwrap_or(default)
     }
 
     /// Gives access to single keys of the current document, without parsing the job.

@@ -11,7 +11,13 @@ pub(crate) const BACKUP_KEYS: [&str; 2] = ["backup", "before_backup"];
 pub const DEFAULT_KEPT_BACKUPS: u32 = 24;
 /// The maximum for `keep`.
 pub const MAX_KEPT_BACKUPS: u32 = 1_000;
-const DEFAULT_MAX_PAUSE_MS: u64 = 30_000;
+/// The default for `max_pause`.
+pub const DEFAULT_MAX_PAUSE_MS: u64 = 5_000;
+/// The default for `max_pause` in the jobs that were created before covey 2.1.
+pub const EARLIER_MAX_PAUSE_MS: u64 = 30_000;
+/// What a user can do about a backup that does not fit into `max_pause`.
+pub const LONG_PAUSE_HINT: &str = "set `backup.dump`, keep the node's data on a file system with reflinks (XFS or \
+    btrfs), raise `backup.max_pause`, or stop the task for the backup";
 const MAX_SCHEDULE_BYTES: usize = 400;
 
 /// A job's backup settings, which are shared by all its versions.
@@ -23,8 +29,9 @@ pub struct BackupPolicy {
     pub dump: Vec<String>,
     /// How many backups to keep for each index.
     pub keep: u32,
-    /// The longest time for which a backup freezes a task.
-    pub max_pause_ms: u64,
+    /// The longest time for which a backup freezes a task, if the job sets it. The default depends on the job's age, so
+    /// use the ledger's `JobRecord::max_pause_ms`.
+    pub max_pause_ms: Option<u64>,
     /// A command to run in the task before each backup. Empty if there is none.
     pub before: Vec<String>,
 }
@@ -35,7 +42,7 @@ impl Default for BackupPolicy {
             schedule: None,
             dump: Vec::new(),
             keep: DEFAULT_KEPT_BACKUPS,
-            max_pause_ms: DEFAULT_MAX_PAUSE_MS,
+            max_pause_ms: None,
             before: Vec::new(),
         }
     }

@@ -218,6 +218,26 @@ fn fencing_tokens_go_on_above_those_of_the_old_cell_and_of_earlier_restores() {
 }
 
 #[test]
+fn only_jobs_that_are_created_after_the_upgrade_get_the_short_pause() {
+    let plain = || json!({"task": {"volumes": [{"name": "data", "path": "/data"}]}});
+    let pause_ms = |ledger: &Ledger, name: &str| ledger.jobs[&job("ann", name)].max_pause_ms();
+    let mut ledger = cell("c");
+    apply(&mut ledger, submission("old", plain()));
+    apply(&mut ledger, submission("ended", json!({"kind": "batch"})));
+    succeed(&mut ledger, "ended");
+    apply(&mut ledger, Command::RaiseLevel { level: LEVEL_2_1 });
+    for name in ["old", "ended", "new"] {
+        apply(&mut ledger, submission(name, plain()));
+    }
+    assert_eq!(["old", "ended", "new"].map(|name| pause_ms(&ledger, name)), [30_000, 30_000, 5_000]);
+    assert_eq!(ledger.jobs[&job("ann", "old")].version.number, 1);
+    let mut explicit = plain();
+    explicit["backup"] = json!({"max_pause": "1s"});
+    apply(&mut ledger, submission("old", explicit));
+    assert_eq!(pause_ms(&ledger, "old"), 1_000);
+}
+
+#[test]
 fn the_keys_of_backups_need_a_volume_and_make_no_new_version() {
     let with =
         |backup: Value| json!({"backup": backup, "task": {"volumes": [{"name": "data", "path": "/data"}]}});

@@ -1,6 +1,7 @@
 //! Findings about scheduled backups and snapshots that were missed.
 
 use ledger::Ledger;
+use model::job::backup::LONG_PAUSE_HINT;
 use wire::{backups::MissedBackup, diagnosis::NodeDiagnosis};
 
 use super::{Problem, ProblemKind, approximate_duration, at_risk, broken, list};
@@ -23,9 +24,23 @@ pub(super) fn no_store(ledger: &Ledger) -> Option<Problem> {
         .then(|| at_risk(ProblemKind::BackupStore, Vec::new(), text, "no backup is made", hint))
 }
 
-/// Reports a node's missed backups in one finding, with details for the first. `now_ms` is Unix time.
+/// Reports each backup that needed too long a pause. The placer turns these findings into problems of the jobs.
+pub(super) fn long_pauses(node: &NodeDiagnosis) -> Vec<Problem> {
+    let finding = |missed: &MissedBackup| {
+        let (job, index) = missed.task.as_ref()?;
+        // The failure begins with "on NODE".
+        let text = format!("{job}/{index} got no backup {}", missed.failure.as_ref()?);
+        let problem = broken(ProblemKind::BackupPause, vec![node.name.clone()], text, MEANS, LONG_PAUSE_HINT);
+        Some(Problem { topic: Some(job.to_string()), ..problem })
+    };
+    node.missed_backups.iter().filter(|missed| missed.is_long_pause).filter_map(finding).collect()
+}
+
+/// Reports a node's other missed backups in one finding, with details for the first. `now_ms` is Unix time.
 pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Problem> {
-    let (MissedBackup { task, failure, last_ms }, others) = node.missed_backups.split_first()?;
+    let all: Vec<&MissedBackup> = node.missed_backups.iter().filter(|missed| !missed.is_long_pause).collect();
+    let (first, others) = all.split_first()?;
+    let MissedBackup { task, failure, last_ms, .. } = *first;
     let (what, hint) = match task {
         Some((job, index)) => (
             format!("backup of {job}/{index}"),

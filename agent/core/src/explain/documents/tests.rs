@@ -176,6 +176,7 @@ fn job_row(kind: Kind) -> JobSummary {
         stack: None,
         release: None,
         failed_release: None,
+        backup_problem: None,
         pending: 1,
         stopped: 0,
         pruned: false,

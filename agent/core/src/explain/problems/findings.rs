@@ -26,6 +26,8 @@ pub(super) fn reported_by_nodes(view: &View) -> Vec<Found> {
     for (id, node) in view.nodes.iter().filter(|(_, node)| node.status == NodeStatus::Live) {
         for problem in node.info.iter().flat_map(|info| &info.findings) {
             let about = match (problem.kind, problem.peer) {
+                // This is listed as a problem of the job.
+                (ProblemKind::BackupPause, _) => continue,
                 (_, None) => *id,
                 // A relayed path works, and both of its ends report it. The list of nodes shows it instead.
                 (ProblemKind::Relayed, _) => continue,

@@ -97,6 +97,7 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, ledger: &Ledger, now: Now
         restarting,
         update,
         release,
+        job.backup_refused(ledger),
     ];
     all.into_iter().chain(job.mirror_problems()).flatten().collect()
 }
@@ -209,6 +210,15 @@ impl<'a> Job<'a> {
         let mut found = self.problem(ProblemKind::Pending, self.census.blocked()?);
         found.fix(format!("covey show {}", self.key), "shows the job, and why it has no tasks");
         Some(found.broken())
+    }
+
+    fn backup_refused(&self, ledger: &Ledger) -> Option<Found> {
+        let finding = self.view.refused_backup(ledger, self.key)?;
+        let mut found =
+            self.problem(ProblemKind::BackupPause, format!("{}; {}", finding.cause, finding.hint));
+        found.problem.since_ms = finding.since_ms;
+        found.fix(format!("covey volume backup {}", self.key), "tries again");
+        Some(found)
     }
 
     fn schedule_blocked(&self) -> Option<Found> {

@@ -96,7 +96,7 @@ async fn describe_job(job: &JobName, why: &WhyJob, session: &Session) -> Result<
         return Ok(output::why_no_tasks(&details));
     }
     let mut text = diagnosis::describe(job, &details, &why.diagnoses, session).await;
-    text.push_str(&output::why_job(why));
+    text.push_str(&output::why_job(why, details.job.backup_problem.as_deref()));
     if !why.diagnoses.iter().any(|found| found.stage.is(FailureStage::RolledBack)) {
         text.push_str(&output::rollback_note(&details));
     }

@@ -55,10 +55,14 @@ pub(crate) fn jobs(list: &List<JobSummary>, options: ListOptions) -> String {
     for job in shown.iter().filter(|job| has_long_url(job, widths)) {
         long_urls += &paragraph(&format!("{} is at {}", name(job), first_address(job)));
     }
+    let backup_problems = shown.iter().filter_map(|job| job.backup_problem.as_ref());
+    let backup_notes: String =
+        backup_problems.map(|why| paragraph(&format!("warning: {}", text(why)))).collect();
     let ways = "`covey ps --all` lists them, `covey rm JOB` removes one";
     table(&shown, options, widths).render(none)
         + &long_urls
         + &failure_notes(&shown)
+        + &backup_notes
         + &hidden_note("job", hidden.len(), failed, ways)
         + &notes(&list.coverage)
 }

@@ -73,14 +73,15 @@ pub(crate) fn diagnosis(found: &Diagnosis, task: &str, log: Option<&str>) -> Str
 }
 
 /// Explains a job's tasks that have no diagnosis, and any problems with reaching the job by name.
-pub(crate) fn why_job(job: &WhyJob) -> String {
+pub(crate) fn why_job(job: &WhyJob, backup_problem: Option<&str>) -> String {
     let WhyJob { list, names, excluded, diagnoses, scaling, mirrors } = job;
-    let is_data_safe = mirrors.iter().all(|mirror| mirror.status.is_healthy());
+    let is_data_safe = backup_problem.is_none() && mirrors.iter().all(|mirror| mirror.status.is_healthy());
     let names = names.as_deref().unwrap_or_default();
     let problem = scaling.as_ref().and_then(scaling_problem);
     let mut text = problem.map(|problem| format!("{problem}\n")).unwrap_or_default();
     text.push_str(&why_tasks(list, diagnoses, names.is_empty() && problem.is_none() && is_data_safe));
     text.push_str(&mirrors::describe(mirrors));
+    text.extend(backup_problem.map(|why| crate::output::table::paragraph(&printable(why))));
     text.extend(excluded.iter().flatten().map(|why| format!("not on all nodes: {}\n", printable(why))));
     text.push_str(&count_explanation(scaling.as_ref()));
     for problem in names {
@@ -246,7 +247,7 @@ mod tests {
             let scaling = ScalingStatus { hold: Some(hold.into()), ..ScalingStatus::default() };
             let mut job = WhyJob { scaling: Some(scaling), ..WhyJob::default() };
             job.list.items.push(Why { state: State::Running.into(), ..Why::default() });
-            let shown = why_job(&job);
+            let shown = why_job(&job, None);
             assert_eq!(shown.contains("no problems"), hold == Hold::Min, "{shown}");
         }
     }

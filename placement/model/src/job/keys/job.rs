@@ -269,7 +269,11 @@ pub(crate) static BACKUP: Keys = Keys {
         )
         .since_level(2),
         key("keep", Form::Whole, "How many backups to keep for each task. Default 24.").within(1, 1_000),
-        key("max_pause", Form::Time, "A backup fails if it would freeze the task for longer. Default `30s`."),
+        key(
+            "max_pause",
+            Form::Time,
+            "A backup fails if it would freeze the task for longer. Default `5s`, or `30s` for a job that was created before covey 2.1.",
+        ),
     ],
     elsewhere: (&JOB, "it belongs above the first [table]"),
 };
