@@ -3,6 +3,7 @@
 //! - `volumes` turns a client's request into steps on the nodes that have the volumes.
 //! - `step` performs one step on this node, in a process that `process` runs.
 //! - `dump` runs a job's dump command for such a step.
+//! - `filling` puts the data of one task into the volumes of another.
 //! - `owned` selects the backups that a user may list and restore.
 //! - `store` obtains the store's credentials.
 //! - `cell_snapshot` takes a snapshot of the cell.
@@ -13,6 +14,7 @@
 pub mod cell_snapshot;
 mod contents;
 mod dump;
+pub mod filling;
 pub mod moving;
 pub mod owned;
 mod process;

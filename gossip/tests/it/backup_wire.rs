@@ -37,6 +37,7 @@ fn calls() -> Vec<Call> {
         Call::from(calls::RestoreVolumes {
             job: db(),
             index: 0,
+            from: None,
             backup: Some("4b".into()),
             on: Some("n2".into()),
             replace: true,

@@ -4,7 +4,17 @@ use model::ids::Generation;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Secret;
+use crate::{JobName, Secret};
+
+/// The task whose data is put into the volumes of another task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DataSource {
+    pub job: JobName,
+    pub index: u32,
+    /// Copies straight from the volumes, within the job's `max_pause`, instead of from a backup. This needs no store.
+    #[serde(default)]
+    pub live: bool,
+}
 
 /// A request about the files in one volume. Paths are relative to the volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     JobName,
     access::{Audited, Need, Verb},
-    backups::NewStore,
+    backups::{DataSource, NewStore},
     bounds::{
         Bounded, Checked, MAX_HASH, MAX_JOBS, MAX_NAME, MAX_PASSWORD, MAX_URL, MAX_USER, items, job_document,
     },
@@ -50,6 +50,9 @@ calls! {
     pub struct RestoreVolumes {
         job: JobName,
         index: u32,
+        /// Another task whose data is restored. Defaults to the task's own backups.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        from: Option<DataSource>,
         /// A prefix of the backup's id. Defaults to the newest backup.
         backup: Option<String> [MAX_HASH],
         /// The node to restore to. Defaults to the node that has the volumes, or else to the receiving node.
@@ -61,6 +64,8 @@ calls! {
         verb: Verb::new("volume restore", Need::Change, Audited::AtStart),
         action: |call, action| {
             let action = action.entering(&call.job, call.index);
+            let from = call.from.as_ref().map(|from| format!("{}/{}", from.job, from.index));
+            let action = action.each("from ", from).flag("live", call.from.as_ref().is_some_and(|from| from.live));
             action.each("", &call.backup).each("--on ", &call.on).flag("--replace", call.replace)
         },
     }
@@ -160,6 +165,13 @@ calls! {
         verb: Verb::new("volume store rm", Need::Admin, Audited::AtEnd),
         events: ["cell_set"],
         uses_sealed_values: true,
+    }
+}
+
+impl Bounded for DataSource {
+    fn check(&self, field: &str, (): ()) -> Checked {
+        let DataSource { job, index: _, live: _ } = self;
+        job.check(&format!("{field}.job"), ())
     }
 }
 
