@@ -78,7 +78,7 @@ pub enum Work {
 }
 
 /// The parameters for creating a backup.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Save {
     /// The directory whose subdirectories are backed up, except those whose names begin with a dot. Their
     /// content is untrusted.

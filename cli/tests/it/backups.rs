@@ -65,6 +65,51 @@ fn finding(node: &Node, kind: &str) -> Option<String> {
     doctor["items"].as_array().unwrap().iter().find(|it| it["kind"] == kind).map(|it| it["text"].to_string())
 }
 
+#[testing::needs(root, tools)]
+#[test]
+fn a_backup_is_restored_into_another_job_only_if_names_and_rights_allow_it() {
+    let (node, password) = node_with_password();
+    let store = tempfile::tempdir().unwrap();
+    let job = |name: &str, volume: &str| {
+        let task = "[task]\nimage = 'file:///bin/busybox'\nsettle = '0s'\ngrace = '0s'";
+        let command = "command = ['/busybox', 'sleep', '9999']";
+        let volumes = format!("volumes = [{{ name = '{volume}', path = '/data' }}]");
+        node.run_job(&format!("name = '{name}'\n{task}\n{command}\n{volumes}\n"));
+    };
+    job("db", "data");
+    job("other", "files");
+    node.run_job(&format!("name = 'two'{COUNTER}"));
+    set_directory(&node, store.path(), &password);
+    let volumes = node.dir.path().join("data/volumes");
+    let read = |path: &str| fs::read_to_string(volumes.join(path)).unwrap();
+    fs::write(volumes.join("root/db/0/data/row"), "saved").unwrap();
+    fs::write(volumes.join("root/other/0/files/row"), "own").unwrap();
+    ok(&node, "volume backup db/0");
+    fs::write(volumes.join("root/db/0/data/row"), "newer").unwrap();
+    let pid = node.task("db/0")["pid"].clone();
+
+    ok(&node, "volume restore db/0 --into fresh");
+    job("fresh", "data");
+    assert_eq!(ok(&node, "exec fresh/0 -- /busybox cat /data/row"), "saved");
+    refused(&node, "volume restore db/0 --into two --replace", "the names of the volumes differ");
+    refused(&node, "volume restore db/0 --into other --replace", "uses the volumes of root/other/0");
+    ok(&node, "stop other/0");
+    refused(&node, "volume restore db/0 --into other", "--replace");
+    assert_eq!(read("root/other/0/files/row"), "own");
+    ok(&node, "volume restore db/0 --into other --replace");
+    assert_eq!(read("root/other/0/files/row"), "saved");
+
+    let nodes = document(&node, "nodes");
+    let token = ok(&node, "token --role user --name ann");
+    let ann = User::login(node.dir.path().join("ann"), nodes["items"][0]["addr"].as_str().unwrap(), &token);
+    let said =
+        text(&ann.command(&["volume", "restore", "root/db/0", "--into", "ann/loot"]).output().unwrap());
+    assert!(said.contains("may not") && !volumes.join("ann/loot").exists(), "{said}");
+    assert_eq!(read("root/db/0/data/row"), "newer");
+    assert_eq!(node.task("db/0")["pid"], pid);
+    assert_eq!(fs::read_dir(volumes.join(".work")).unwrap().count(), 0);
+}
+
 /// An S3 server with the bucket `backups`.
 struct Moto(Child, String);
 

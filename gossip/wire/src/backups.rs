@@ -8,7 +8,10 @@ use api::{
     },
 };
 use ledger::SecretKey;
-use model::ids::{Generation, JobKey, NodeId, Principal};
+use model::{
+    ids::{Generation, JobKey, NodeId, Principal},
+    volume::VolumeKey,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -57,12 +60,34 @@ pub enum Step {
     Discard { generation: Generation },
     /// Replaces the volumes and marks them as used by a copy of this generation. The response is `Copied`.
     Restore { backup: Option<String>, generation: Generation, replace: bool },
+    /// Like `Restore`, with the data of another task.
+    Fill(Box<Fill>),
     /// Checks whether a task is using the volumes. The response is `InUse`.
     Look,
+    /// Measures the volumes. The response is `Copied`, with their names and size, and the present time.
+    Measure,
     /// Like `Look`, but fails if the disk has no room for `bytes`.
     CheckRoom { bytes: u64 },
     /// Lists or deletes files. The response is `Files`.
     Files(FilesRequest),
+}
+
+/// The parameters of [`Step::Fill`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Fill {
+    pub source: VolumeKey,
+    /// The id of a backup of `source`. Without one, its volumes are copied, which must be on the same node.
+    pub backup: Option<String>,
+    pub renamed: Option<RenamedVolume>,
+    pub generation: Generation,
+    pub replace: bool,
+}
+
+/// A volume that has another name in the target of a [`Fill`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RenamedVolume {
+    pub from: String,
+    pub to: String,
 }
 
 /// The response to a [`BackupRequest`].

@@ -1,5 +1,7 @@
 //! The steps that this node performs on the volumes of an index.
 
+mod fill;
+
 use std::{io::ErrorKind, path::Path, sync::Arc};
 
 use agent_member::journal::of_job;
@@ -55,6 +57,10 @@ pub(super) async fn run(
     if let Step::Discard { generation } = step {
         return discard(backups, index, generation).await.map(BackupResponse::InUse);
     }
+    if step == Step::Measure {
+        let backup = document(fill::measure(backups, &index).await?);
+        return Ok(BackupResponse::Copied { backup, warning: None });
+    }
     if matches!(step, Step::Look | Step::CheckRoom { .. }) {
         return is_in_use(backups, &index).await.map(BackupResponse::InUse);
     }
@@ -78,7 +84,7 @@ pub(super) async fn run_claimed(
         if let Step::Files(request) = step {
             return local.files(request).await;
         }
-        let is_restore = matches!(step, Step::Restore { .. });
+        let is_restore = matches!(step, Step::Restore { .. } | Step::Fill(_));
         let held = match is_restore {
             true => hold_for_arrival(&local.backups, &local.index).await,
             false => hold_contents(&local.backups, &local.index).await,
@@ -181,7 +187,8 @@ struct LocalStep {
 impl LocalStep {
     async fn step(&self, step: &Step, work: &Path) -> Result<BackupResponse, Refusal> {
         let Outcome { backups, warning } = match step {
-            Step::Look | Step::CheckRoom { .. } | Step::Discard { .. } | Step::Files(_) => {
+            Step::Fill(fill) => self.fill(fill, work).await?,
+            Step::Look | Step::Measure | Step::CheckRoom { .. } | Step::Discard { .. } | Step::Files(_) => {
                 return is_in_use(&self.backups, &self.index).await.map(BackupResponse::InUse);
             }
             Step::Save => self.save(work).await?,
@@ -404,6 +411,10 @@ impl LocalStep {
             (Step::Restore { .. }, Ok(BackupResponse::Copied { backup, .. })) => {
                 let Backup { time, id, .. } = backup;
                 let text = format!("its volumes were restored to their state at {time} (backup {id:.8})");
+                of_job("volume_restored", job, text)
+            }
+            (Step::Fill(fill), Ok(BackupResponse::Copied { backup, .. })) => {
+                let text = format!("its volumes got the data that {} had at {}", fill.source, backup.time);
                 of_job("volume_restored", job, text)
             }
             _ => return,

@@ -10,7 +10,7 @@ use api::{
 };
 use model::{
     error::{ErrorCode, Refusal},
-    ids::{NodeId, Principal},
+    ids::{Generation, NodeId, Principal},
     job::Job,
     volume::VolumeKey,
 };
@@ -93,7 +93,7 @@ fn step_request(key: &VolumeKey, step: Step, by: Option<&Principal>) -> BackupRe
 }
 
 /// Runs a step that copies data on `node`.
-async fn copy(
+pub(super) async fn copy(
     backups: &Backups,
     by: &Principal,
     volume_key: &VolumeKey,
@@ -141,18 +141,35 @@ async fn wait_unused(backups: &Backups, volume_key: &VolumeKey, node: NodeId) ->
     }
 }
 
-/// Restores a backup on a node, and makes that node the index's home.
-async fn restore_on_node(
+/// Checks that the volumes may be written. Returns the live node that has their newest data, if there is one.
+pub(super) async fn check_target(
+    backups: &Backups,
+    volume_key: &VolumeKey,
+    replace: bool,
+) -> Result<Option<NodeId>, Refusal> {
+    let mut alive = holders(backups, volume_key).await?;
+    alive.retain(|holder| backups.cell.peers.is_alive(holder.node));
+    for holder in &alive {
+        wait_unused(backups, volume_key, holder.node).await?;
+    }
+    // Like those of a node that is gone, the volumes on a failed disk are set aside when it works again.
+    let present = alive.iter().rfind(|holder| !holder.has_failed_disk).map(|holder| holder.node);
+    if let (Some(node), false) = (present, replace) {
+        return Err(step::already_exists(volume_key, &backups.cell.name(node)));
+    }
+    Ok(present)
+}
+
+/// Runs a step that installs volumes on a node, and makes that node the index's home.
+pub(super) async fn restore_on_node(
     backups: &Backups,
     by: &Principal,
     volume_key: &VolumeKey,
     node: NodeId,
-    backup: Option<String>,
-    replace: bool,
+    step: impl FnOnce(Generation) -> Step,
 ) -> Result<VolumesCopied, Refusal> {
     let generation = next_generation(backups, volume_key).await?;
-    let mut copied =
-        copy(backups, by, volume_key, node, Step::Restore { backup, generation, replace }).await?;
+    let mut copied = copy(backups, by, volume_key, node, step(generation)).await?;
     let is_known = |holder: &Holder| holder.node == node && holder.generation >= generation;
     let reported = poll_until(backups, REPORT_TIMEOUT_MS, || async {
         Ok(holders(backups, volume_key).await.is_ok_and(|all| all.iter().any(is_known)))
@@ -210,17 +227,9 @@ pub async fn restore(
 ) -> Result<VolumesCopied, Refusal> {
     owned::refuse_dump(backups, by, volume_key, backup.as_deref()).await?;
     let on = on.map(|name| find_node(&backups.cell.state(), &name)).transpose()?;
-    let mut alive = holders(backups, volume_key).await?;
-    alive.retain(|holder| backups.cell.peers.is_alive(holder.node));
-    for holder in &alive {
-        wait_unused(backups, volume_key, holder.node).await?;
-    }
-    // Like those of a node that is gone, the volumes on a failed disk are set aside when it works again.
-    let present = alive.iter().rfind(|holder| !holder.has_failed_disk).map(|holder| holder.node);
-    if let (Some(node), false) = (present, replace) {
-        return Err(step::already_exists(volume_key, &backups.cell.name(node)));
-    }
+    let present = check_target(backups, volume_key, replace).await?;
     let backup = owned::choose(backups, by, volume_key, backup).await?;
     let node = on.or(present).unwrap_or(backups.cell.me());
-    restore_on_node(backups, by, volume_key, node, backup, replace).await
+    restore_on_node(backups, by, volume_key, node, |generation| Step::Restore { backup, generation, replace })
+        .await
 }

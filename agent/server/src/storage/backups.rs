@@ -7,7 +7,7 @@ mod download;
 mod settings;
 
 use agent_control::backups::{
-    Backups, WORKING_INTERVAL, cell_snapshot::Extra, list, owned, snapshots, volumes,
+    Backups, WORKING_INTERVAL, cell_snapshot::Extra, filling, list, owned, snapshots, volumes,
 };
 use api::{JobName, calls, documents::backups::SnapshotPart};
 use ledger::BackupStep;
@@ -51,6 +51,15 @@ impl DirectHandler for calls::RestoreVolumes {
 
     async fn respond(self, cx: &Context<'_>, backups: &Backups, client: Client<'_>) -> Responded<Self> {
         let task = volume_key(cx, &self.job, self.index).await;
+        if let Some(from) = &self.from {
+            let by = &cx.stamp.principal;
+            let source = VolumeKey { job: cx.key(&from.job).base(), index: from.index };
+            let restore = async {
+                let offer = filling::find(backups, by, &source, from.live, self.backup.as_deref()).await?;
+                filling::restore(backups, by, &offer, &task, self.on.as_deref(), self.replace).await
+            };
+            return with_progress(client.out, restore).await;
+        }
         with_progress(
             client.out,
             volumes::restore(backups, &cx.stamp.principal, &task, self.backup, self.on, self.replace),

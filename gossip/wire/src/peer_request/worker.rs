@@ -138,7 +138,13 @@ impl PeerRequest {
             PeerRequest::Backup(request) => match request {
                 BackupRequest::Step { step: Step::Look | Step::Files(_), .. } => ToWorker,
                 BackupRequest::Step {
-                    step: Step::Save | Step::CheckRoom { .. } | Step::Discard { .. } | Step::Restore { .. },
+                    step:
+                        Step::Save
+                        | Step::CheckRoom { .. }
+                        | Step::Discard { .. }
+                        | Step::Restore { .. }
+                        | Step::Fill(_)
+                        | Step::Measure,
                     ..
                 }
                 | BackupRequest::Move { .. }

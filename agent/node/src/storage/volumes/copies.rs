@@ -24,7 +24,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     LAST_USE_FILE, LastUse, MAX_VOLUMES_PER_OWNER, Volumes, encode_component, read_json, subdirectories,
-    write_json,
+    used_by_index, write_json,
 };
 
 pub(super) const WORK_DIR: &str = ".work";
@@ -70,6 +70,16 @@ impl Volumes {
             subdirectories(&self.index_dir(job, index)).into_iter().filter_map(identity).collect();
         (!all.is_empty())
             .then(|| api::hex(&digest(&SHA256, format!("{node} {all:?}").as_bytes()).as_ref()[..4]))
+    }
+
+    /// The names of the volumes of an index. The caller must hold them.
+    pub fn names_in_index(&self, key: &VolumeKey) -> Vec<String> {
+        subdirectories(&self.index_dir(&key.job, key.index)).into_iter().map(|(name, _)| name).collect()
+    }
+
+    /// Measures the files in the volumes of an index. The caller must hold them.
+    pub fn bytes_in_index(&self, key: &VolumeKey) -> u64 {
+        used_by_index(&self.index_dir(&key.job, key.index))
     }
 
     /// Atomically swaps the volumes of an index with the subdirectories of `new`, so that `new` ends up
