@@ -11,6 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use api::{JobName, PROTOCOL, Reply, Request, backups::DataSource, calls};
+use model::ids::RequestId;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -106,6 +108,35 @@ fn a_backup_is_restored_into_another_job_only_if_names_and_rights_allow_it() {
         text(&ann.command(&["volume", "restore", "root/db/0", "--into", "ann/loot"]).output().unwrap());
     assert!(said.contains("may not") && !volumes.join("ann/loot").exists(), "{said}");
     assert_eq!(read("root/db/0/data/row"), "newer");
+    assert_eq!(node.task("db/0")["pid"], pid);
+    assert_eq!(fs::read_dir(volumes.join(".work")).unwrap().count(), 0);
+}
+
+#[testing::needs(root, tools)]
+#[tokio::test]
+async fn running_volumes_are_copied_at_one_moment_without_a_store() {
+    let node = Node::start("cpu=2,memory=1GiB");
+    node.run_job(&format!("name = 'db'{COUNTER}"));
+    let volumes = node.dir.path().join("data/volumes");
+    until("the task writes", || volumes.join("root/db/0/log/b").exists());
+    let pid = node.task("db/0")["pid"].clone();
+    let from = Some(DataSource { job: JobName::split("db"), index: 0, live: true });
+    let job = JobName::split("copy");
+    let call = calls::RestoreVolumes { job, index: 0, from, backup: None, on: None, replace: false }.into();
+    let request = Request { protocol: PROTOCOL.into(), principal: None, id: RequestId("1".into()), call };
+    let mut response = gossip::client::send(&node.dir.path().join("agent.sock"), &request).await.unwrap();
+    let copied = loop {
+        match response.next().await.unwrap().unwrap() {
+            Reply::Item(document) => break document,
+            Reply::Error(why) => panic!("{why:?}"),
+            _ => {}
+        }
+    };
+    assert!(copied["backup"]["pause_ms"].is_u64(), "{copied}");
+    let length = |path: &str| fs::metadata(volumes.join(path)).unwrap().len();
+    let ahead = length("root/copy/0/data/a") - length("root/copy/0/log/b");
+    assert!([0, 2].contains(&ahead), "{ahead}");
+    until("the source goes on", || length("root/db/0/data/a") > length("root/copy/0/data/a"));
     assert_eq!(node.task("db/0")["pid"], pid);
     assert_eq!(fs::read_dir(volumes.join(".work")).unwrap().count(), 0);
 }
