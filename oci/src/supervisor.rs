@@ -475,16 +475,18 @@ fn signal(pid: i32, number: i32) {
 pub const HOLD: &str = "hold";
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout once a command has been seen. A client runs only one.
+const IDLE_TIMEOUT_AFTER_USE: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns when no command has run for `IDLE_TIMEOUT`, so that the container ends even if its client was killed.
+/// Returns when no command has run for a while, so that the container ends even if its client was killed.
 fn hold() -> ExitCode {
-    let mut last_used = Instant::now();
-    while last_used.elapsed() < IDLE_TIMEOUT {
+    let mut deadline = Instant::now() + IDLE_TIMEOUT;
+    while Instant::now() < deadline {
         sleep(CHECK_INTERVAL);
         // This sends no signal. It only checks for processes other than process 1 and the caller.
         if kill(Pid::from_raw(-1), None::<Signal>) != Err(Errno::ESRCH) {
-            last_used = Instant::now();
+            deadline = Instant::now() + IDLE_TIMEOUT_AFTER_USE;
         }
     }
     ExitCode::SUCCESS

@@ -20,6 +20,7 @@ mod restore;
 mod run;
 mod serve;
 mod session;
+mod shells;
 mod sidecars;
 mod sleep;
 mod strict;
@@ -713,6 +714,10 @@ impl NodeCore {
             ("COVEY_GRACE_MS", spec.grace_ms.to_string()),
         ];
         env.extend(own.map(|(name, value)| (name.to_string(), value)));
+        if let Some(shell) = &spec.container.shell {
+            env.insert("COVEY_JOB".to_owned(), shell.job.clone());
+            env.insert("COVEY_INDEX".to_owned(), shell.index.to_string());
+        }
         env.extend(
             task.lease.granted.map(|(token, _)| ("COVEY_FENCING_TOKEN".to_string(), token.to_string())),
         );

@@ -121,7 +121,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static d
             // `exec` and `run IMAGE` pass on their command's exit code, so covey's own failures use 125, as
             // Docker's do.
             let failed = match &cli.verb {
-                args::Verb::Exec(_) => 125,
+                args::Verb::Exec(_) | args::Verb::Volume(args::Volume::Shell { .. }) => 125,
                 args::Verb::Run(run) if run.is_image() => 125,
                 _ => 1,
             };

@@ -12,4 +12,5 @@ mod ownership;
 mod push;
 pub(crate) mod schedule;
 pub(crate) mod selectors;
+mod shell;
 pub(crate) mod stop;

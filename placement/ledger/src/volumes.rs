@@ -319,8 +319,10 @@ impl Ledger {
         if self.needs_volumes(key) {
             return Some(key.clone());
         }
-        self.jobs_of(&key.job.owner).filter(|_| key.index == 0).find_map(|(job, record)| {
-            let borrows = record.stored().borrows_volumes_of(&key.job.name);
+        self.jobs_of(&key.job.owner).find_map(|(job, record)| {
+            let stored = record.stored();
+            let borrows =
+                stored.borrows_volumes_of(&key.job.name) && stored.borrowed_index() == u64::from(key.index);
             let index = record.desired_indexes().next().filter(|_| borrows)?;
             Some(VolumeKey { job: job.clone(), index })
         })

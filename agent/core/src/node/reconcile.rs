@@ -204,7 +204,7 @@ impl NodeCore {
         if !self.allocate_address(copy) {
             return self.wait_for_address(copy);
         }
-        if self.waits_for_main_task(copy) || self.waits_for_dependency(copy) {
+        if self.waits_for_shell(copy) || self.waits_for_main_task(copy) || self.waits_for_dependency(copy) {
             return;
         }
         if let Err(reason) = self.allocate_devices(copy) {

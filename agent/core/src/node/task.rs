@@ -117,7 +117,7 @@ pub(crate) struct Task {
     pub(crate) not_before: u64,
     /// What still blocks the start after the backoff has expired.
     pub(crate) waits_for: Option<WaitsFor>,
-    /// Monotonic time since which its start has waited for other jobs.
+    /// Monotonic time since which its start has waited for other jobs, or because of a volume shell.
     pub(crate) depends_since: Option<u64>,
     /// Matters only for a member of a gang.
     pub(crate) gang_phase: GangPhase,

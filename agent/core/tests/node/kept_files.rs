@@ -9,7 +9,7 @@ use agent_core::{
 };
 use model::{
     ids::{NodeId, Version},
-    job::Band,
+    job::{Band, container::Shell},
     time::Now,
 };
 use wire::{Hello, Offer, PlacerCommand, SessionId, ToAgent, Welcome};
@@ -162,4 +162,21 @@ fn kept_files_survive_a_restart_of_the_agent_but_no_reboot() {
             NodeCore::restore(NodeConfig { after_boot, ..config() }, records, BTreeMap::new(), node.now);
         assert_eq!(core.copies_with_kept_files().is_empty(), after_boot);
     }
+}
+
+#[test]
+fn a_task_and_a_shell_on_its_volumes_take_turns() {
+    let mut node = Node::running(None);
+    let shell: RunId = "1.8.0-1.3.2-0".parse().unwrap();
+    let mut spec = offered(&["batch", "job=shell"]);
+    spec.container.shell = Some(Shell { job: "web".into(), index: 0, volume_index: 0 });
+    let offer = Offer::new(shell.key, shell.generation, Version { cell: 1, number: 1 }, spec);
+    node.handle(Event::Command(ToAgent::new(node.session.unwrap(), PlacerCommand::Offer(Box::new(offer)))));
+    assert_eq!(node.starts.len(), 1, "the shell waits for the program");
+    node.restart_after(1);
+    assert_eq!(node.starts.len(), 2, "the task waits for the shell");
+    assert_eq!(node.run, shell);
+    node.exit(0);
+    assert_eq!(node.starts.len(), 3);
+    assert_ne!(node.run.key, shell.key);
 }

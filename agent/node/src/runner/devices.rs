@@ -117,6 +117,12 @@ pub(super) fn collect_surroundings(
         if stays && volumes.has_room_for(&job, index, STAY_VOLUME) {
             marked = marked.and_then(|()| fs::create_dir_all(volumes.path(&job, index, STAY_VOLUME)));
         }
+        // A shell must start on a full disk, because it is a way to free space there.
+        let is_full =
+            |e: &io::Error| matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        if start.spec.container.shell.is_some() && marked.as_ref().is_err_and(is_full) {
+            marked = Ok(());
+        }
         marked.map_err(|e| transient(format!("cannot record who uses the volumes of {job}/{index}: {e}")))?;
     }
     for target in anonymous::mount_points(data, &start.spec.container.volumes) {

@@ -33,6 +33,8 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Where a starting run will write. It must exist until the run's bundle is complete.
 pub(super) struct WritableSpace {
     pub(super) is_pooled: bool,
+    /// The run is a volume shell in a full pool. Its layer is outside the pool, so it must not be writable.
+    pub(super) is_read_only: bool,
     /// Set if the run's volumes are mirrored.
     mirror: Option<Hold>,
     _hold: Hold,
@@ -52,13 +54,15 @@ impl Containers {
             |error: io::Error| transient(format!("cannot provide the disk space of {owner}: {error}"));
         volumes.pool(owner).check_not_failed().map_err(failed)?;
         let hold = volumes.provide_pool(owner, ceilings, &self.bundles).map_err(failed)?;
+        let mut is_read_only = false;
         if ceilings.is_some() {
             let pool = volumes.pool(owner);
             if is_disk_full(pool.path()) {
                 self.delete_ended_layers(owner).map_err(failed)?;
                 volumes.balance_for(&pool);
+                is_read_only = start.spec.container.shell.is_some() && is_disk_full(pool.path());
                 // A project's limit would not stop the directories that the agent creates for the run.
-                if pool.project().is_some() && is_disk_full(pool.path()) {
+                if !is_read_only && pool.project().is_some() && is_disk_full(pool.path()) {
                     return Err(failed(io::ErrorKind::QuotaExceeded.into()));
                 }
             }
@@ -67,7 +71,8 @@ impl Containers {
                 self.storage.anonymous.redirect(copy, &dir).map_err(failed)?;
             }
         }
-        Ok(WritableSpace { is_pooled: ceilings.is_some(), mirror: self.hold_mirror(start)?, _hold: hold })
+        let is_pooled = ceilings.is_some() && !is_read_only;
+        Ok(WritableSpace { is_pooled, is_read_only, mirror: self.hold_mirror(start)?, _hold: hold })
     }
 
     /// Holds the run's volumes if they are mirrored. They may have been unmounted since the start waited for them.

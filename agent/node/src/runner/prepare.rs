@@ -108,6 +108,7 @@ pub(super) async fn spawn(
     let made = STARTS.run(&owner, move || {
         let dir = containers.bundles.join(start.run.to_string());
         let space = containers.writable_space(&start)?;
+        start.spec.container.read_only |= space.is_read_only;
         let wired = containers.wire(&start, sidecar::open(&containers, &start, idmap)?)?;
         let resolv_conf = match &wired.shared.network {
             Some(network) => Some(network.resolv_conf.clone()),

@@ -139,7 +139,15 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
             let document = document.json().clone();
             let key = JobKey { owner: owner.clone(), name: job.name.clone() };
             let ledger = cx.ledger();
-            let images = match ledger.jobs.get(&key) {
+            // A volume shell runs the image of its task, even if the tag has moved since.
+            let opened = job
+                .task
+                .container
+                .shell
+                .as_ref()
+                .map(|shell| JobKey { owner: owner.clone(), name: shell.job.clone() });
+            let images = match ledger.jobs.get(opened.as_ref().unwrap_or(&key)) {
+                Some(record) if call.keep_images && opened.is_some() => digests_of(&job, &record.images),
                 Some(record) if call.keep_images => record.images.clone(),
                 _ => digests_of(&job, &images),
             };

@@ -112,6 +112,23 @@ pub(crate) enum Volume {
         #[arg(long)]
         accept_loss: bool,
     },
+    /// Open a shell, or run a command, with the volumes of a stopped or crashing task
+    ///
+    /// The command runs in a new container with the task's image, user, variables, files and volumes. The task cannot start
+    /// meanwhile. Afterwards, a task that was crashing starts again, and a stopped task stays stopped.
+    ///
+    /// Exit code: that of the command, or 125 if covey could not run it.
+    #[command(
+        after_help = "Examples:\n  covey volume shell db/0\n  covey volume shell db/0 -- rm /data/lock"
+    )]
+    Shell {
+        /// The task, or a job or service that has only one
+        #[arg(value_name = "TASK")]
+        task: String,
+        /// The command and its arguments [default: sh]
+        #[arg(value_name = "CMD", trailing_var_arg = true)]
+        command: Vec<String>,
+    },
     /// List the files in a volume, largest first
     ///
     /// The size of a directory includes its content. The task need not be running.

@@ -42,6 +42,9 @@ pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failur
             let call = calls::PromoteCopy { job: task.job, index: task.index, on, accept_loss };
             session.show(call, output::volumes::mirrors::promoted).await
         }
+        Volume::Shell { task, command } => {
+            Box::pin(super::jobs::once::shell::shell(&task, command, session)).await
+        }
         Volume::Files { volume, path } => {
             let request = FilesRequest::List { volume: name_of(&volume)?, path: path.unwrap_or_default() };
             let call = calls::AccessFiles { job: volume.task.job, index: volume.task.index, request };
@@ -115,6 +118,7 @@ pub(super) fn describe(args: &Volume) -> String {
         Volume::Move { task, to } => format!("move {task} to {to}"),
         Volume::Verify { task, .. } => format!("verify the volumes of {task}"),
         Volume::Promote { task, .. } => format!("promote a copy of {task}"),
+        Volume::Shell { task, .. } => format!("open the volumes of {task}"),
         Volume::Files { volume, .. } => format!("list the files in {volume}"),
         Volume::RmFiles { volume, .. } => format!("delete files in {volume}"),
         Volume::Store(Store { url: None, forget: false, .. }) => "show the store".into(),

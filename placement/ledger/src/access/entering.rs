@@ -23,7 +23,7 @@ use crate::{Command, JobRecord, Ledger, ROOT, Right, Role};
 /// covey's own jobs and secrets belong to root, and their names begin with this.
 const OWN_PREFIX: &str = "covey-";
 /// The keys that `links` reads. A stored document that mentions none of them need not be parsed.
-const LINK_KEYS: [&str; 3] = ["volumes_of", "sidecar_of", "alloc"];
+const LINK_KEYS: [&str; 4] = ["volumes_of", "sidecar_of", "alloc", "shell"];
 
 /// The jobs of one owner that a request enters directly.
 #[derive(Default)]

@@ -75,6 +75,11 @@ impl JobRecord {
         Err(Refusal::conflict(message, &self.how_to_run_again(key)))
     }
 
+    /// Whether this ended job is a volume shell that has ended by itself, because it had lost its client.
+    fn is_abandoned_shell(&self) -> bool {
+        self.stored().shell_of().is_some() && !self.stopped && self.failed().is_empty()
+    }
+
     fn shrink(&mut self) {
         let count = self.last_count();
         let old = &self.document;
@@ -126,6 +131,10 @@ impl Ledger {
         let first_summary = index.ended.iter().nth(MAX_COMPLETE_JOBS).map(|(age, ())| age);
         for (age @ (Reverse((changed_ms, _)), _), bytes) in &index.complete {
             if index.startable.contains_key(age) {
+                continue;
+            }
+            if self.jobs.get(&key(age)).is_some_and(|record| record.is_abandoned_shell()) {
+                self.jobs.remove(&key(age));
                 continue;
             }
             let is_recent = self.old_until_ms().is_none_or(|old_ms| *changed_ms > old_ms);

@@ -99,6 +99,8 @@ pub struct Container {
     pub read_only: bool,
     /// If set, the task uses the named volumes of index 0 of this job, which has the same owner.
     pub volumes_of: Option<String>,
+    /// If set, the task is a volume shell, and never runs at the same time as the task that this names.
+    pub shell: Option<Shell>,
     /// If set, the task runs beside index 0 of this job, its *main task*. The job has the same owner.
     pub sidecar_of: Option<String>,
     /// The namespaces of the main task that a sidecar joins.
@@ -107,6 +109,16 @@ pub struct Container {
     pub stack: Option<String>,
     /// Jobs of the same owner that the task waits for each time it starts.
     pub depends_on: BTreeMap<String, Condition>,
+}
+
+/// The task whose volumes a volume shell opens (PROTOCOL volume-shell).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Shell {
+    /// A job of the same owner.
+    pub job: String,
+    pub index: u32,
+    /// The index in the job `volumes_of` to which the volumes belong.
+    pub volume_index: u32,
 }
 
 impl Container {
@@ -127,7 +139,10 @@ impl Container {
     /// The job and index to which the named volumes of this task belong.
     pub fn volume_holder(&self, job: &JobKey, index: u32) -> (JobKey, u32) {
         match &self.volumes_of {
-            Some(name) => (JobKey { owner: job.owner.clone(), name: name.clone() }, 0),
+            Some(name) => {
+                let borrowed = self.shell.as_ref().map_or(0, |shell| shell.volume_index);
+                (JobKey { owner: job.owner.clone(), name: name.clone() }, borrowed)
+            }
             None => (job.base(), index),
         }
     }

@@ -295,6 +295,12 @@ pub static TASK: Keys = Keys {
             "A job of the same owner. All tasks share the named volumes of its task 0, and run on their node.",
         ),
         key(
+            "shell",
+            Form::Table(&SHELL),
+            "Set by `covey volume shell`: the task whose volumes this task opens. The two never run at the same time.",
+        )
+        .since_level(2),
+        key(
             "volumes",
             Form::List(&Form::Table(&VOLUME)),
             "Directories to mount, such as persistent volumes and host paths.",
@@ -474,6 +480,11 @@ pub(super) static IO: Keys = task_subtable(&[
     key("iops", Form::Whole, "Operations per second, for reads and writes separately.").within(1, 10_000_000),
     key("bandwidth", Form::Amount, "Bytes per second, for reads and writes separately: `\"20MiB\"`.")
         .holding(Constraint::Bytes),
+]);
+pub(super) static SHELL: Keys = task_subtable(&[
+    required("job", Form::Text, "A job of the same owner."),
+    required("index", Form::Whole, "The task's index in that job."),
+    required("volume_index", Form::Whole, "The index in the job `volumes_of` to which the volumes belong."),
 ]);
 pub(super) static VOLUME: Keys = task_subtable(&[
     required("path", Form::Text, "The mount point in the container."),

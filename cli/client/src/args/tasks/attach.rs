@@ -86,9 +86,10 @@ fn parse_variable(text: &str) -> Result<(String, String), String> {
 ///
 /// For a job with one task, JOB:PATH is enough. Begin a local path with ./ if it contains a colon.
 ///
-/// After a task has ended or its job was stopped, you can still copy its files for a day (`collect.ended`),
-/// except those in volumes. --previous copies them even if the task is running again, and falls back to an
-/// earlier job with the same name.
+/// A path in a volume also works while the task is stopped or crashing. The task cannot start during that copy.
+///
+/// After a task has ended or its job was stopped, you can still copy its other files for a day (`collect.ended`).
+/// --previous copies them even if the task is running again, and falls back to an earlier job with the same name.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey task cp web/0:/var/log/app.log .\n  covey task cp site/ web/0:/srv\n  covey task cp db/0:/data - | tar t\n  covey \

@@ -3,6 +3,7 @@
 
 mod definition;
 pub(super) mod service;
+pub(crate) mod shell;
 
 use std::{collections::BTreeSet, env, future::pending, pin::pin, time::Duration};
 
@@ -101,10 +102,7 @@ async fn run_and_remove(args: &args::Run, mut file: JobFile, session: &Session) 
         (None, Some(command)) => run_attached(&task, command, &mut signals, session).await,
         (None, None) => run_logged(&task, &mut signals, session).await,
     };
-    if let Err(why) = remove(&task, session).await {
-        let name = &task.job;
-        say!("covey: the job {name} was not removed: {why}\n  hint: `covey rm --force {name}` removes it");
-    }
+    remove_or_warn(&task, session).await;
     ended
 }
 
@@ -235,6 +233,11 @@ async fn run_attached(
     signals: &mut Signals,
     session: &Session,
 ) -> Result<(), Failure> {
+    until_running(task, signals, session).await?;
+    run_in_task(task.clone(), command, session).await
+}
+
+async fn until_running(task: &TaskName, signals: &mut Signals, session: &Session) -> Result<(), Failure> {
     tokio::select! {
         biased;
         number = signals.next() => return Err(Failure::CommandExited(128 + number)),
@@ -245,7 +248,7 @@ async fn run_attached(
         let reason = now.reason.unwrap_or_else(|| "the task ended before the command started".to_owned());
         return Err(Failure::new(ErrorCode::Failed, reason, None));
     }
-    run_in_task(task.clone(), command, session).await
+    Ok(())
 }
 
 async fn run_logged(task: &TaskName, signals: &mut Signals, session: &Session) -> Result<(), Failure> {
@@ -388,6 +391,15 @@ async fn until_started(task: &TaskName, session: &Session) -> Result<(), Failure
 async fn stop(task: &TaskName, session: &Session) -> Result<(), Failure> {
     let call = calls::Stop { job: task.job.clone(), index: None, prune: false };
     session.ask(call).await.map(drop)
+}
+
+async fn remove_or_warn(task: &TaskName, session: &Session) {
+    if let Err(why) = remove(task, session).await
+        && !why.is_not_found()
+    {
+        let name = &task.job;
+        say!("covey: the job {name} was not removed: {why}\n  hint: `covey rm --force {name}` removes it");
+    }
 }
 
 async fn remove(task: &TaskName, session: &Session) -> Result<(), Failure> {

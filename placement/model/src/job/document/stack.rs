@@ -3,11 +3,12 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use super::{MAX_AFTER, label, task::arguments, unique};
+use super::{MAX_AFTER, MAX_COUNT, label, task::arguments, unique};
 use crate::job::{
     Job,
-    container::{Container, Network, SharedNamespace},
+    container::{Container, Network, SharedNamespace, Shell},
     field::{DocumentError, Field, Table},
+    keys::SHELL,
     stack::{Condition, Published},
 };
 
@@ -103,11 +104,22 @@ pub(super) fn read_task_keys(table: &Table<'_>, container: &mut Container) -> Re
     }
     table.read("stop_signal", &mut container.stop_signal, signal)?;
     table.read("volumes_of", &mut container.volumes_of, label)?;
+    table.read("shell", &mut container.shell, shell)?;
     read_sidecar(table, container)?;
     table.read("init", &mut container.init, Field::flag)?;
     table.read("tty", &mut container.tty, Field::flag)?;
     table.read("stdin_open", &mut container.stdin_open, Field::flag)?;
     table.read("read_only", &mut container.read_only, Field::flag)
+}
+
+fn shell(f: &Field<'_>) -> Result<Shell, DocumentError> {
+    let table = f.table(&SHELL)?;
+    let required = |key: &str| table.required(key, "`covey volume shell` writes this table");
+    Ok(Shell {
+        job: label(&required("job")?)?,
+        index: required("index")?.integer_u32(0..=MAX_COUNT)?,
+        volume_index: required("volume_index")?.integer_u32(0..=MAX_COUNT)?,
+    })
 }
 
 fn read_sidecar(table: &Table<'_>, container: &mut Container) -> Result<(), DocumentError> {

@@ -259,10 +259,21 @@ impl<'a> StoredJob<'a> {
         self.volumes_of().any(|holder| holder == name)
     }
 
+    /// The index whose volumes the tasks with `volumes_of` mount.
+    pub fn borrowed_index(self) -> u64 {
+        self.0["task"]["shell"]["volume_index"].as_u64().unwrap_or(0)
+    }
+
+    /// The job that a volume shell keeps from starting. `None` for all other jobs.
+    pub fn shell_of(self) -> Option<&'a str> {
+        self.0["task"]["shell"]["job"].as_str()
+    }
+
     /// The jobs whose volumes, network or allocs any task uses.
     pub fn linked_jobs(self) -> impl Iterator<Item = &'a str> {
         let main_jobs = task_tables(self.0).filter_map(|task| task["sidecar_of"].as_str());
-        self.volumes_of().chain(main_jobs).chain(self.alloc())
+        let opened = task_tables(self.0).filter_map(|task| task["shell"]["job"].as_str());
+        self.volumes_of().chain(main_jobs).chain(self.alloc()).chain(opened)
     }
 
     fn volumes(self) -> impl Iterator<Item = &'a Value> {

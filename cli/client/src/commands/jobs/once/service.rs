@@ -1,6 +1,6 @@
 //! `covey run SERVICE`: a one-off task of a service in a Compose file (PROTOCOL one-off).
 
-mod plan;
+pub(super) mod plan;
 
 use std::io::{IsTerminal as _, stdin, stdout};
 

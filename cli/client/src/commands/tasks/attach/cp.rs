@@ -28,6 +28,7 @@ use crate::{
         tasks::attach::{CopyPath, Cp},
         values::names::{Target, TaskName},
     },
+    commands::jobs::once::shell::with_path,
     document,
     failure::Failure,
     os::{Signal, SignalKind, signal},
@@ -42,27 +43,47 @@ pub(crate) async fn cp(args: Cp, session: &Session) -> Result<(), Failure> {
     let refuse = |why: &str| Err(Failure::Arguments(why.into()));
     let copied = match (args.source, args.destination) {
         (CopyPath::Task(task, path), CopyPath::Local(to)) => {
-            download(session, only_task(task, session).await?, path, previous, Some(to)).await
+            copy_out(session, task, path, previous, Some(to)).await
         }
         (CopyPath::Task(task, path), CopyPath::Stream) => {
             // Standard output is the archive, so no summary is printed.
-            return download(session, only_task(task, session).await?, path, previous, None).await.map(drop);
+            return copy_out(session, task, path, previous, None).await.map(drop);
         }
         (_, CopyPath::Task(..)) if previous => {
             refuse("--previous only copies from a task: nothing can be copied into a run that has ended")
         }
-        (CopyPath::Local(from), CopyPath::Task(task, path)) => {
-            upload(session, Some(from), only_task(task, session).await?, path).await
-        }
-        (CopyPath::Stream, CopyPath::Task(task, path)) => {
-            upload(session, None, only_task(task, session).await?, path).await
-        }
+        (CopyPath::Local(from), CopyPath::Task(task, path)) => copy_in(session, Some(from), task, path).await,
+        (CopyPath::Stream, CopyPath::Task(task, path)) => copy_in(session, None, task, path).await,
         (CopyPath::Task(..), CopyPath::Task(..)) => {
             refuse("cannot copy between two tasks: copy to a local path first")
         }
         _ => refuse("SRC or DST must be a path in a task: JOB/INDEX:PATH, for example web/0:/etc/hosts"),
     };
     session.out.print(&copied?, output::copied)
+}
+
+async fn copy_out(
+    session: &Session,
+    target: Target,
+    path: String,
+    previous: bool,
+    to: Option<PathBuf>,
+) -> Result<Value, Failure> {
+    let task = only_task(target, session).await?;
+    if previous {
+        return download(session, task, path, previous, to).await;
+    }
+    Box::pin(with_path(task, &path, |task| download(session, task, path.clone(), false, to), session)).await
+}
+
+async fn copy_in(
+    session: &Session,
+    from: Option<PathBuf>,
+    target: Target,
+    path: String,
+) -> Result<Value, Failure> {
+    let task = only_task(target, session).await?;
+    Box::pin(with_path(task, &path, |task| upload(session, from, task, path.clone()), session)).await
 }
 
 /// Resolves a job to its only task. Picking one of several would hide that the others do not get the files.

@@ -2,20 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use model::job::{Job, container::Source, document::merge};
+use model::job::{
+    Job,
+    container::{Container, Source},
+    document::merge,
+};
 use serde_json::{Value, json};
 
 use super::super::definition::{self, Surroundings};
 use crate::{args::Run, failure::Failure, jobfile::JobFile};
 
 /// The keys that a one-off job takes from its service. All others concern traffic, replicas or updates.
-const JOB_KEYS: [&str; 11] = [
+pub(in crate::commands::jobs::once) const JOB_KEYS: [&str; 11] = [
     "stack", "cell", "band", "priority", "networks", "internal", "identity", "require", "prefer", "tolerate",
     "task",
 ];
 const DEPENDENCY_KEYS: [&str; 2] = ["depends_on", "after"];
 /// The keys of `[task]` that apply only to the service's own program.
-const SERVING_KEYS: [&str; 11] = [
+pub(in crate::commands::jobs::once) const SERVING_KEYS: [&str; 11] = [
     "ports",
     "ready",
     "health",
@@ -47,7 +51,7 @@ pub(super) fn document(service: &JobFile, args: &Run, around: &Surroundings) -> 
     if let Some(hosts) = task.get_mut("hosts").and_then(Value::as_object_mut) {
         hosts.retain(|_, address| *address != "self");
     }
-    borrow_volumes(task, &service.job);
+    borrow_volumes(task, &service.job.name, &service.job.task.container);
 
     let mut options = definition::task(args, &service.job.task.image, around)?;
     if options.get("command").is_some() {
@@ -62,19 +66,22 @@ pub(super) fn document(service: &JobFile, args: &Run, around: &Surroundings) -> 
     Ok(job)
 }
 
-fn remove_keys(table: &mut Value, keys: &[&str]) {
+pub(in crate::commands::jobs::once) fn remove_keys(table: &mut Value, keys: &[&str]) {
     if let Some(table) = table.as_object_mut() {
         table.retain(|key, _| !keys.contains(&key.as_str()));
     }
 }
 
-/// Makes the task mount the volumes of the service's first task. Volumes that it creates then belong to the service.
-fn borrow_volumes(task: &mut Value, service: &Job) {
-    let container = &service.task.container;
+/// Makes the task mount the volumes of a service's `container`. Volumes that it creates then belong to the service.
+pub(in crate::commands::jobs::once) fn borrow_volumes(
+    task: &mut Value,
+    service: &str,
+    container: &Container,
+) {
     if container.kept_volumes().next().is_none() {
         return;
     }
-    task["volumes_of"] = json!(container.volumes_of.as_ref().unwrap_or(&service.name));
+    task["volumes_of"] = json!(container.volumes_of.as_deref().unwrap_or(service));
     // Only the job that owns a disk image may describe it.
     let keys: &[&str] = if container.mirror_bytes().is_some() { &["copies", "size"] } else { &["copies"] };
     for volume in task.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten() {
