@@ -2,7 +2,7 @@
 //!
 //! A task reaches a job if the two share a network, or if the job allows the task's owner or stack.
 
-use std::{collections::BTreeSet, str::FromStr};
+use std::{collections::BTreeSet, net::Ipv4Addr, str::FromStr};
 
 use derive_more::Display;
 use schemars::JsonSchema;
@@ -69,6 +69,45 @@ impl Group {
         match self.stack.clone() {
             Some(stack) => Allowed::Stack { owner, stack },
             None => Allowed::Owner(owner),
+        }
+    }
+}
+
+/// Maximum number of destinations that a copy of a stack may be allowed.
+pub const MAX_DESTINATIONS: usize = 32;
+
+/// Something that a copy of a stack may reach besides its own jobs.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Display)]
+#[serde(rename_all = "snake_case")]
+pub enum Destination {
+    /// `outside`: everything outside the cell, including its names.
+    #[display("outside")]
+    Outside,
+    /// `192.0.2.7`: one address outside the cell.
+    Address(#[schemars(with = "String")] Ipv4Addr),
+    /// `mail`: a job or a stack of the copy's owner.
+    Own(String),
+    /// `bob/mail`: a job or a stack of this owner. Another owner's job must also admit the copy with `allow`.
+    #[display("{owner}/{name}")]
+    Of { owner: String, name: String },
+}
+
+/// A destination that has none of the valid forms. The text completes a sentence that begins with the key.
+#[derive(Debug, thiserror::Error)]
+#[error("must be a job or stack as NAME or OWNER/NAME, an IPv4 address, or `outside`, not `{0}`")]
+pub struct BadDestination(String);
+
+impl FromStr for Destination {
+    type Err = BadDestination;
+
+    fn from_str(text: &str) -> Result<Destination, BadDestination> {
+        match text.split_once('/') {
+            None if text == "outside" => Ok(Destination::Outside),
+            None if name::is_label(text) => Ok(Destination::Own(text.to_string())),
+            Some((owner, job)) if name::is_label(owner) && name::is_label(job) => {
+                Ok(Destination::Of { owner: owner.to_string(), name: job.to_string() })
+            }
+            _ => text.parse().map(Destination::Address).map_err(|_| BadDestination(text.into())),
         }
     }
 }
