@@ -95,8 +95,15 @@ impl Service {
 
     /// Whether the tasks of `group` may connect to this job.
     pub fn admits(&self, group: &Group) -> bool {
-        self.groups.iter().any(|own| own.shares_network(group))
-            || self.allow.iter().any(|allowed| allowed.admits(group))
+        if self.groups.iter().any(|own| own.shares_network(group)) {
+            return true;
+        }
+        let is_allowed = self.allow.iter().any(|allowed| allowed.admits(group));
+        let Some(destinations) = &group.confined_to else { return is_allowed };
+        // A copy never gets more than another job of its owner could get, because any job can claim to be one.
+        let is_open = is_allowed || self.groups.iter().any(|own| own.is_open_to(&group.owner));
+        let stack = self.stack.as_ref().map(|member| member.stack.as_str());
+        is_open && destinations.iter().any(|destination| destination.names(&group.owner, &self.job, stack))
     }
 }
 

@@ -41,6 +41,10 @@ pub enum PolicyEntry {
     Worker(Ipv4Addr),
     /// The containers of this group cannot connect to anything outside the cell.
     Internal(u32),
+    /// The containers of this group reach no port of a machine without a permit, not even a published one.
+    Confined(u32),
+    /// The containers of this internal group may connect to this address, unless it belongs to the cell.
+    Exit { group: u32, to: Ipv4Addr },
     /// While the service has no endpoint, the connections of this group are routed to `task`.
     Fallback { group: u32, service: Ipv4Addr, task: Ipv4Addr },
 }
@@ -59,6 +63,8 @@ impl PolicyEntry {
             }
             PolicyEntry::Worker(block) => member(Set::Workers, key([&block.octets()])),
             PolicyEntry::Internal(group) => member(Set::Internal, key([&group.to_ne_bytes()])),
+            PolicyEntry::Confined(group) => member(Set::Confined, key([&group.to_ne_bytes()])),
+            PolicyEntry::Exit { group, to } => member(Set::Exits, key([&group.to_ne_bytes(), &to.octets()])),
             PolicyEntry::Permit { client, to } => {
                 let (set, client) = match (client, to.port()) {
                     (Client::Group(group), ALL_PORTS) => (Set::Permits, group.to_ne_bytes()),

@@ -17,6 +17,15 @@ pub fn refusal_hint(refusal: &RefusedConnection, server: Option<&Service>) -> St
     if let Some(network) = networks.find(|network| network.stack.is_some()) {
         return format!("add \"{}\" to the `networks` of {}", network.name, refusal.client.name);
     }
+    let stack = server.and_then(|server| server.stack.as_ref()).map(|member| member.stack.as_str());
+    if let Some(allowed) = &refusal.group.confined_to
+        && !allowed.iter().any(|destination| destination.names(&refusal.group.owner, &refusal.server, stack))
+    {
+        return format!(
+            "a copy reaches only its own jobs, unless it is made with --allow {}",
+            refusal.server
+        );
+    }
     let entry = refusal.group.as_allowed();
     match server.is_some_and(|server| !server.allow.is_empty()) {
         true => format!("add \"{entry}\" to the `allow` of {name}"),

@@ -268,6 +268,8 @@ fn policy_entry(entry: Entry) -> PolicyEntry {
         Entry::ClosedPort(port) => PolicyEntry::ClosedPort(port),
         Entry::Worker(block) => PolicyEntry::Worker(block.network()),
         Entry::Internal(group) => PolicyEntry::Internal(group),
+        Entry::Confined(group) => PolicyEntry::Confined(group),
+        Entry::Exit { group, to } => PolicyEntry::Exit { group, to },
         Entry::Fallback { group, service, task } => PolicyEntry::Fallback { group, service, task },
         Entry::Permit { client, to } => {
             let client = match client {

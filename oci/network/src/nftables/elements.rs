@@ -50,6 +50,10 @@ pub(crate) enum Set {
     WorkerPortPermits,
     /// The groups that cannot leave the cell.
     Internal,
+    /// The groups that reach the machines of the cell only with a permit.
+    Confined,
+    /// An internal group, and an address outside the cell to which it may connect.
+    Exits,
     /// Source and destination of refused connections. The kernel fills this set, so it is not mirrored.
     Refused,
     /// Like `Refused`, followed by the port, for connections to `HostPorts`.

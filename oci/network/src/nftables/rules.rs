@@ -109,6 +109,8 @@ pub(crate) enum Chain {
     PublishedElsewhere,
     /// Limits what containers reach on the cell's other machines.
     ToMachine,
+    /// The policy for a packet from an internal container to an uplink.
+    ToOutside,
     /// The policy for a packet from a local container to a machine of the cell.
     NodePorts,
     /// Observes the packets for the address of a task that may sleep.
@@ -214,6 +216,7 @@ impl Layout {
         self.mark_for_the_mesh(&mut rules);
         self.enforce_policy(&mut rules);
         self.guard_the_node(&mut rules);
+        self.guard_the_outside(&mut rules);
         self.guard_other_machines(&mut rules);
         self.route_dns(&mut rules);
         self.route_services(&mut rules);
@@ -333,8 +336,23 @@ impl Layout {
         rules.add(Chain::FromWorker, [is_in(Set::Known, TO, &[]), discard()]);
         rules.add(Chain::FromWorker, [unanswered(), discard()]);
 
+        // These rules precede those that open ports to every container. A connection to a published port stays
+        // untranslated, and so ends in `NodePorts`.
+        let is_confined = || joined([self.sent_by_container(), is_in(Set::Confined, First::Group, &[])]);
+        rules.add(Chain::NodePorts, [is_confined(), jump(Chain::Refuse)]);
+        rules.add(Chain::ChoosePublished, [is_confined(), accept()]);
+    }
+
+    /// Keeps internal containers in the cell. An exit ends the chain `Forward`, so this follows `guard_the_node`.
+    fn guard_the_outside(&self, rules: &mut Rules) {
         let is_internal = joined([self.sent_by_container(), is_in(Set::Internal, First::Group, &[])]);
-        rules.add(Chain::Forward, [unanswered(), is_internal, uplink(MetaKey::Oifname), jump(Chain::Refuse)]);
+        rules.add(
+            Chain::Forward,
+            [unanswered(), is_internal, uplink(MetaKey::Oifname), jump(Chain::ToOutside)],
+        );
+        rules.add(Chain::ToOutside, [is_in(Set::Machines, TO, &[]), jump(Chain::Refuse)]);
+        rules.add(Chain::ToOutside, [is_in(Set::Exits, First::Group, &[DESTINATION]), accept()]);
+        rules.add(Chain::ToOutside, [jump(Chain::Refuse)]);
     }
 
     fn guard_the_node(&self, rules: &mut Rules) {

@@ -26,6 +26,8 @@ fn fill(node: &Node, task: &Host) {
     let mut added = vec![
         PolicyEntry::Worker(block),
         PolicyEntry::Internal(GROUP),
+        PolicyEntry::Confined(GROUP),
+        PolicyEntry::Exit { group: GROUP, to: Ipv4Addr::new(192, 0, 2, 7) },
         PolicyEntry::Machine(node.uplink()),
         PolicyEntry::HostPort(node.port(5432)),
         PolicyEntry::Fallback { group: GROUP, service: DB, task: task.address },

@@ -97,6 +97,31 @@ fn an_internal_task_connects_only_within_the_cell() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn a_confined_task_reaches_only_its_permits_and_exits() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let task = one.task(2);
+    let sibling = one.task(3);
+    let stranger = one.container(4, STRANGERS);
+    let outside = &cell.outside;
+    outside.serve(80);
+    outside.serve(81);
+    one.host.serve(7400);
+    one.publish(8080, sibling.port(80));
+    one.allow(&[sibling.address]);
+    one.add(&[PolicyEntry::Internal(GROUP), PolicyEntry::Confined(GROUP)]);
+    assert_eq!(task.ask(sibling.port(80)), sibling.sees(&task));
+    for closed in [at(one.uplink(), 8080), at(one.uplink(), 7400), outside.port(80)] {
+        assert_eq!(task.ask(closed), REFUSED, "{closed}");
+        assert!(stranger.ask_tcp(closed).is_ok(), "{closed}");
+    }
+    one.add(&[outside.address, one.uplink()].map(|to| PolicyEntry::Exit { group: GROUP, to }));
+    assert!(task.ask(outside.port(81)).is_ok());
+    assert_eq!(task.ask(at(one.uplink(), 7400)), REFUSED);
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn a_worker_reaches_only_what_its_block_is_permitted() {
     let cell = Cell::new();
     let one = cell.node(1);

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     files::Files,
     monitoring::{Endpoint, Metrics},
+    network::Destination,
     signal::Signal,
     stack::Condition,
 };
@@ -40,6 +41,10 @@ pub struct Container {
     pub networks: BTreeSet<String>,
     /// Whether the task is cut off from everything outside the cell.
     pub internal: bool,
+    /// If the task belongs to a confined copy of a stack, the name of the original.
+    pub copy_of: Option<String>,
+    /// What the task of a copy may reach besides the jobs of its stack.
+    pub copy_allow: BTreeSet<Destination>,
     /// The addresses of DNS servers that replace the node's.
     pub dns_servers: Vec<String>,
     /// Search domains that replace the node's.

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{container::Container, name};
+use crate::ids::JobKey;
 
 /// The network of a job that lists none.
 pub const DEFAULT_NETWORK: &str = "default";
@@ -34,6 +35,9 @@ pub struct Group {
     /// Whether the tasks are cut off from everything outside the cell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub internal: bool,
+    /// If the tasks belong to a copy of a stack, all that they may reach besides its jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confined_to: Option<BTreeSet<Destination>>,
 }
 
 impl Group {
@@ -45,11 +49,14 @@ impl Group {
             Some(name) => NetworkName { stack: None, name: name.into() },
             None => NetworkName { stack: container.stack.clone(), name: name.into() },
         });
+        let confined_to = container.copy_of.is_some().then(|| container.copy_allow.clone());
+        let is_cut_off = confined_to.as_ref().is_some_and(|allowed| !allowed.contains(&Destination::Outside));
         Group {
             owner: owner.into(),
             stack: container.stack.clone(),
             networks: networks.collect(),
-            internal: container.internal,
+            internal: container.internal || is_cut_off,
+            confined_to,
         }
     }
 
@@ -61,6 +68,11 @@ impl Group {
     /// Whether both groups belong to one stack.
     pub fn shares_stack(&self, other: &Group) -> bool {
         self.owner == other.owner && self.stack.is_some() && self.stack == other.stack
+    }
+
+    /// Whether a job with this group is on a network that every job of `owner` may join.
+    pub fn is_open_to(&self, owner: &str) -> bool {
+        self.owner == owner && self.networks.iter().any(|network| network.stack.is_none())
     }
 
     /// Returns the narrowest entry of `allow` that admits this group.
@@ -87,9 +99,22 @@ pub enum Destination {
     Address(#[schemars(with = "String")] Ipv4Addr),
     /// `mail`: a job or a stack of the copy's owner.
     Own(String),
-    /// `bob/mail`: a job or a stack of this owner. Another owner's job must also admit the copy with `allow`.
+    /// `bob/mail`: a job or a stack of this owner.
     #[display("{owner}/{name}")]
     Of { owner: String, name: String },
+}
+
+impl Destination {
+    /// Whether this is the job or its `stack`, for a copy that belongs to `copy_owner`.
+    pub fn names(&self, copy_owner: &str, job: &JobKey, stack: Option<&str>) -> bool {
+        let is_named =
+            |owner: &str, name: &str| job.owner == owner && (job.name == name || stack == Some(name));
+        match self {
+            Destination::Outside | Destination::Address(_) => false,
+            Destination::Own(name) => is_named(copy_owner, name),
+            Destination::Of { owner, name } => is_named(owner, name),
+        }
+    }
 }
 
 /// A destination that has none of the valid forms. The text completes a sentence that begins with the key.

@@ -12,7 +12,7 @@ use std::{
 
 use model::{
     ids::{JobKey, NodeId},
-    job::network::Group,
+    job::network::{Destination, Group},
     network::Ipv4Net,
 };
 use wire::service::Service;
@@ -56,6 +56,10 @@ pub enum Entry {
     Worker(Ipv4Net),
     /// The tasks of this group cannot connect to anything outside the cell.
     Internal(u32),
+    /// The tasks of this group reach no port of a machine without a permit, not even a published one.
+    Confined(u32),
+    /// The tasks of this internal group may connect to this address outside the cell.
+    Exit { group: u32, to: Ipv4Addr },
     /// While the service has no ready task, the connections of this group are routed to `task`.
     Fallback { group: u32, service: Ipv4Addr, task: Ipv4Addr },
 }
@@ -213,6 +217,14 @@ impl Policy {
     fn general_entries(&self) -> BTreeSet<Entry> {
         let internal = self.groups.iter().filter(|(_, local)| local.group.internal);
         let mut entries: BTreeSet<Entry> = internal.map(|(number, _)| Entry::Internal(*number)).collect();
+        for (&group, local) in &self.groups {
+            let Some(destinations) = &local.group.confined_to else { continue };
+            entries.insert(Entry::Confined(group));
+            entries.extend(destinations.iter().filter_map(|destination| match destination {
+                Destination::Address(to) => Some(Entry::Exit { group, to: *to }),
+                _ => None,
+            }));
+        }
         let probe = self.local.blocks.mesh_address().map(|own| SocketAddrV4::new(own, self.probe_port));
         for block in self.workers.keys().flat_map(|node| self.blocks_of(node)) {
             entries.insert(Entry::Worker(block));
@@ -253,7 +265,7 @@ impl Policy {
             entries.extend(domain_ports(service).iter().copied().map(Entry::ClosedPort));
         }
         let proxies = self.machines.proxy_ports(&self.local, &self.peers, service);
-        // Domains are open to all tasks, including those on workers.
+        // Domains are open to all tasks but those of copies, including the tasks on workers.
         for &to in proxies.iter().filter(|to| Some(*to.ip()) == self.local.blocks.mesh_address()) {
             let blocks = self.workers.keys().flat_map(|node| self.blocks_of(node));
             entries.extend(blocks.map(|block| Entry::Permit { client: Client::Worker(block), to }));
@@ -261,9 +273,9 @@ impl Policy {
         let balanced =
             domain_ports(service).iter().filter_map(|port| Some(SocketAddrV4::new(address?, *port)));
         for to in proxies.into_iter().chain(balanced) {
-            entries.extend(
-                self.groups.keys().map(|&number| Entry::Permit { client: Client::Group(number), to }),
-            );
+            let unconfined = self.groups.iter().filter(|(_, local)| local.group.confined_to.is_none());
+            entries
+                .extend(unconfined.map(|(&number, _)| Entry::Permit { client: Client::Group(number), to }));
         }
         let single = address.zip(self.single_task(service)).filter(|_| !self.held.contains(job));
         for (&number, LocalGroup { group, .. }) in self.groups.iter().filter(|(_, it)| admits(&it.group)) {

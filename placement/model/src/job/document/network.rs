@@ -1,4 +1,4 @@
-//! Parses the keys of the network policy: `networks`, `internal` and `allow`.
+//! Parses the keys of the network policy: `networks`, `internal`, `allow`, `copy_of` and `copy_allow`.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use crate::job::{
     container::Container,
     field::{DocumentError, Field, Table},
     name::is_plain,
-    network::{Allowed, OWNER_PREFIX},
+    network::{Allowed, Destination, MAX_DESTINATIONS, OWNER_PREFIX},
 };
 
 const MAX_NETWORKS: usize = 16;
@@ -17,7 +17,14 @@ const MAX_ALLOWED: usize = 64;
 /// Copies the job-level keys that decide a task's policy group into `container`.
 pub(super) fn read_group(table: &Table<'_>, container: &mut Container) -> Result<(), DocumentError> {
     table.read("networks", &mut container.networks, networks)?;
+    table.read("copy_of", &mut container.copy_of, super::label)?;
+    table.read("copy_allow", &mut container.copy_allow, destinations)?;
     table.read("internal", &mut container.internal, Field::flag)
+}
+
+fn destinations(f: &Field<'_>) -> Result<BTreeSet<Destination>, DocumentError> {
+    let texts = f.texts("a list such as [\"mail\", \"192.0.2.7\"]", MAX_DESTINATIONS)?;
+    texts.into_iter().map(|(text, item)| text.parse().map_err(|why| item.error(why, None))).collect()
 }
 
 fn networks(f: &Field<'_>) -> Result<BTreeSet<String>, DocumentError> {
@@ -42,11 +49,16 @@ pub(super) fn allow(f: &Field<'_>) -> Result<Vec<Allowed>, DocumentError> {
     texts.into_iter().map(|(text, item)| text.parse().map_err(|why| item.error(why, None))).collect()
 }
 
-/// Rejects `internal` where covey could not enforce it.
+/// Rejects `internal` and `copy_of` where covey could not enforce them.
 pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
-    if job.templates().any(|task| task.container.internal && task.container.network.is_host()) {
+    let container = &job.task.container;
+    if job.templates().any(|task| task.container.network.is_host()) {
         let message = "cannot restrict a task that uses its node's network";
-        return table.refuse(&["internal"], message, "remove network = \"host\"");
+        let keys: &[&str] = if container.internal { &["internal", "copy_of"] } else { &["copy_of"] };
+        table.refuse(keys, message, "remove network = \"host\"")?;
+    }
+    if container.copy_of.is_none() {
+        table.refuse(&["copy_allow"], "is only for the jobs of a copy", "remove it")?;
     }
     Ok(())
 }

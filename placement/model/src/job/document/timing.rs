@@ -84,6 +84,10 @@ fn choice<T: Copy>(table: &Table<'_>, key: &str, choices: &[(&str, T)]) -> Resul
 /// time zone database.
 pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let Some(schedule) = &job.timing.schedule else {
+        // A copy has lost its schedule, and does not run.
+        if job.task.container.copy_of.is_some() && job.count == 0 {
+            return Ok(());
+        }
         return ["task", "override"].iter().filter_map(|key| table.get(key)).try_for_each(|f| {
             let message = "uses a variable COVEY_RUN_…, which only jobs with a `schedule` have";
             if has_variable(f.value, &RUN_VARIABLES) { Err(f.error(message, None)) } else { Ok(()) }

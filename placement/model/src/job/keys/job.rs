@@ -204,6 +204,18 @@ pub static JOB: Keys = Keys {
             "Ports on every node that forward to a port of the job: `\"8080:80\"`, `\"127.0.0.1:5432:5432\"`, `\"53:53/udp\"`. With `\"80\"` or `\"127.0.0.1::80\"`, the cell chooses a free port. Below 1024 they need the right `host.low_ports`.",
         ),
         key(
+            "copy_of",
+            Form::Text,
+            "Set by covey in the jobs of a copy of this stack. Their tasks reach only the jobs on their networks, and what `copy_allow` lists.",
+        )
+        .since_level(2),
+        key(
+            "copy_allow",
+            TEXTS,
+            "Set by covey from `--allow`: the jobs, stacks and IPv4 addresses that a copy may reach, or `outside`.",
+        )
+        .since_level(2),
+        key(
             "one_off",
             Form::Flag,
             "Set by `covey run SERVICE`: the job uses the networks and volumes of its `stack`, but is not part of its releases. Default `false`.",

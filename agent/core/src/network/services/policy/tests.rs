@@ -166,6 +166,43 @@ fn a_node_opens_only_the_ports_of_its_ready_proxy_to_tasks_and_workers() {
     assert_eq!(open(Phase::Unready, worker), [at(1, 1, PROBE_PORT)]);
 }
 
+/// The group of a task in ann's copy `trial`.
+fn of_copy(allow: &[&str]) -> Group {
+    let container = Container {
+        stack: Some("trial".into()),
+        copy_of: Some("shop".into()),
+        copy_allow: allow.iter().map(|text| text.parse().unwrap()).collect(),
+        ..Container::default()
+    };
+    Group::of("ann", &container)
+}
+
+#[test]
+fn a_copy_reaches_another_job_only_if_it_was_allowed_and_the_job_is_open_to_it() {
+    let reaches = |allow: &[&str], server: &Service| {
+        entries(&with_client(of_copy(allow), server), &peers(&[])).contains(&permit(DB))
+    };
+    let open = Service { allow: vec![Allowed::Everyone], ..service(&[]) };
+    assert!(!reaches(&[], &open));
+    assert!(!reaches(&["outside", "mail", "bob/db"], &open));
+    assert!(reaches(&["db"], &open));
+    assert!(reaches(&["ann/db"], &service(&[])));
+    assert!(!reaches(&["db"], &Service { groups: [in_stack("default")].into(), ..service(&[]) }));
+    assert!(reaches(&[], &Service { groups: [of_copy(&[])].into(), ..service(&[]) }));
+}
+
+#[test]
+fn a_copy_reaches_neither_the_proxy_nor_the_outside() {
+    let job = JobKey { owner: "root".into(), name: "covey-proxy".into() };
+    let proxy = Service { job, ..on_host(service(&[(2, 20)]), 20_000) };
+    let of = |allow: &[&str]| entries(&with_client(of_copy(allow), &proxy), &peers_with_addresses());
+    let exit = Entry::Exit { group: CLIENT, to: Ipv4Addr::new(192, 0, 2, 7) };
+    assert!(of(&["192.0.2.7"]).is_superset(&[Entry::Internal(CLIENT), Entry::Confined(CLIENT), exit].into()));
+    let open = of(&["outside"]);
+    assert!(open.contains(&Entry::Confined(CLIENT)) && !open.contains(&Entry::Internal(CLIENT)));
+    assert_eq!(permitted(open, Client::Group(CLIENT)), [at(1, 99, ALL_PORTS)]);
+}
+
 #[test]
 fn a_group_keeps_its_entries_for_a_while_after_its_last_task() {
     let mut policy = policy();

@@ -13,8 +13,19 @@ use super::super::definition::{self, Surroundings};
 use crate::{args::Run, failure::Failure, jobfile::JobFile};
 
 /// The keys that a one-off job takes from its service. All others concern traffic, replicas or updates.
-pub(in crate::commands::jobs::once) const JOB_KEYS: [&str; 11] = [
-    "stack", "cell", "band", "priority", "networks", "internal", "identity", "require", "prefer", "tolerate",
+pub(in crate::commands::jobs::once) const JOB_KEYS: [&str; 13] = [
+    "stack",
+    "cell",
+    "band",
+    "priority",
+    "networks",
+    "internal",
+    "identity",
+    "require",
+    "prefer",
+    "tolerate",
+    "copy_of",
+    "copy_allow",
     "task",
 ];
 const DEPENDENCY_KEYS: [&str; 2] = ["depends_on", "after"];
