@@ -10,6 +10,7 @@ mod access;
 mod alerts;
 mod backups;
 mod cell;
+mod copies;
 mod declaration;
 mod explain;
 mod images;
@@ -33,6 +34,7 @@ pub use self::{
     alerts::*,
     backups::*,
     cell::*,
+    copies::*,
     declaration::{
         Accept, Declaration, FieldSource, FieldVisitor, Metadata, NamedImages, Rules, Visit, Visitor,
     },
@@ -108,6 +110,7 @@ features! {
     Backups(BackupsCall),
     Secrets(SecretsCall),
     Sources(SourcesCall),
+    Copies(CopiesCall),
     Alerts(AlertsCall),
 }
 

@@ -8,6 +8,7 @@ pub mod attach;
 pub mod backups;
 pub mod cell;
 pub mod change;
+pub mod copies;
 pub mod diff;
 pub mod doctor;
 pub mod domains;

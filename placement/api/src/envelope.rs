@@ -129,6 +129,7 @@ impl Response for upgrades::Upgrade {
 impl Response for backups::Backup {}
 impl Response for backups::Store {}
 impl Response for backups::VolumesCopied {}
+impl Response for crate::documents::copies::StackCopied {}
 impl Response for change::StoppedHere {}
 impl Response for http::KeysEnded {}
 impl Response for http::Link {}
