@@ -57,6 +57,9 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
     let socket = socket(given.clone());
     if contexts.len() > 1 {
         return match cli.verb {
+            Verb::Up(args) if args.copying.is_set() => {
+                Err(Failure::Arguments("--rehearse and --data-from work in one cell at a time".into()))
+            }
             Verb::Up(args) if !named && node.is_none() && args.only.is_none() => {
                 several_cells::run(project::into_run(*args)?, &contexts, out)
             }

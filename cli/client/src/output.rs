@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod backups;
 pub(crate) mod cell;
+pub(crate) mod copies;
 pub(crate) mod details;
 mod grid;
 pub(crate) mod images;

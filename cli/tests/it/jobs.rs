@@ -10,6 +10,7 @@ pub(crate) mod once;
 pub(crate) mod own_images;
 mod ownership;
 mod push;
+mod rehearsal;
 pub(crate) mod schedule;
 pub(crate) mod selectors;
 mod shell;

@@ -116,6 +116,8 @@ pub struct Input {
     pub directory: String,
     /// An explicit stack name, which takes precedence over all others.
     pub stack: Option<String>,
+    /// The stack after which built images are named, if that is another one.
+    pub images_of: Option<String>,
     pub profiles: Vec<String>,
     /// The keys to leave out instead of refusing them (`--ignore`).
     pub ignored: BTreeSet<String>,

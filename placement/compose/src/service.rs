@@ -40,6 +40,7 @@ const RECREATED_VARIABLE: &str = "COMPOSE_RECREATED";
 /// State shared by the conversion of all services.
 pub(crate) struct Project<'a> {
     pub(crate) name: String,
+    pub(crate) images_of: Option<&'a str>,
     /// The merged files.
     pub(crate) top: &'a Node,
     /// The keys that may be left out.
@@ -150,7 +151,7 @@ impl<'a> Service<'a> {
             node,
             job: Job {
                 document: json!({"name": job, "stack": project.name, "task": task}),
-                image: format!("{job}:latest"),
+                image: format!("{}:latest", job_name(project.images_of.unwrap_or(&project.name), name)),
                 name: job,
                 place: node.at.clone(),
                 service_name: name.to_owned(),

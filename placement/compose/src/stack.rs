@@ -30,6 +30,7 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     let name = stack_label(variables.values.get(PROJECT_NAME));
     let mut project = Project {
         name,
+        images_of: input.images_of.as_deref(),
         top: &top,
         ignored: &input.ignored,
         left_out: BTreeSet::new(),

@@ -1,6 +1,7 @@
 //! Commands for jobs and their updates.
 
 pub(crate) mod change;
+mod copies;
 pub(crate) mod goal;
 pub(crate) mod once;
 pub(crate) mod project;

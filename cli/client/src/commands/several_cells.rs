@@ -12,7 +12,6 @@ use crate::{
         compose_file::{self, Request},
         configuration,
     },
-    jobfile::DocumentOverride,
     output::Output,
     session::Session,
 };
@@ -55,17 +54,9 @@ pub(super) fn run(mut args: Run, contexts: &[String], out: &Output) -> Result<()
 
 /// Fails if a job is meant for another cell. The files are read for each cell, because a configuration may depend on it.
 async fn check_cell(args: &Run, session: &Session) -> Result<(), Failure> {
-    let mut sets = args.set.clone();
-    sets.extend(args.count.map(DocumentOverride::count));
+    let sets = args.sets();
     let documents: Vec<Value> = if compose_file::is_compose(&args.sources)? {
-        let request = Request {
-            files: &args.sources,
-            options: &args.compose,
-            owner: args.owner.as_ref(),
-            sets: &sets,
-            on_changes: args.on_changes(),
-        };
-        compose_file::draft_documents(&request)
+        compose_file::draft_documents(&Request::of(args, &sets))
     } else {
         let described = configuration::read(&args.sources, &args.allow_read, &sets, session).await?;
         described.into_iter().map(|job| job.file.document).collect()

@@ -37,7 +37,7 @@ use self::{
     stored::{Converter, Finished},
 };
 use crate::{
-    args::jobs::run::OnChanges,
+    args::jobs::run::{OnChanges, Run},
     args::jobs::stack::ComposeOptions,
     args::jobs::up::Pull,
     document,
@@ -63,7 +63,18 @@ pub(crate) struct Request<'a> {
     pub(crate) on_changes: OnChanges,
 }
 
-impl Request<'_> {
+impl<'a> Request<'a> {
+    /// Returns the request of a `covey run` whose overrides are `sets`.
+    pub(crate) fn of(args: &'a Run, sets: &'a [DocumentOverride]) -> Self {
+        Request {
+            files: &args.sources,
+            options: &args.compose,
+            owner: args.owner.as_ref(),
+            sets,
+            on_changes: args.on_changes(),
+        }
+    }
+
     /// Returns the overrides for one job, including its `--scale`.
     fn sets_of(&self, job: &str) -> Vec<DocumentOverride> {
         let count = self.options.selection.counts.get(job).map(|count| DocumentOverride::count(*count));
@@ -98,6 +109,8 @@ pub(crate) struct Converted {
     pub(crate) release: Option<ReleaseInputs>,
     /// How these differ from what the cell has, as the lines of a patch.
     pub(crate) patch: Vec<String>,
+    /// Whether the user has chosen to keep the changes that were made outside of their files.
+    pub(crate) keeps_changes: bool,
 }
 
 /// The source locations of the converted jobs.
@@ -181,7 +194,9 @@ pub(crate) async fn read(
     }
     // The option also helps if the conversion fails because it cannot read a folder.
     let offered = converter.convert(&facts);
-    converter.site.mention_option();
+    if request.options.copy.is_none() {
+        converter.site.mention_option();
+    }
     let mut offered = offered?;
     services::select(&mut offered.stack, &request.options.selection);
     for key in request.options.ignore.iter().filter(|key| !offered.stack.ignored.contains(*key)) {
@@ -194,7 +209,10 @@ pub(crate) async fn read(
     let mut draft = converter.convert(&facts)?.stack;
     services::select(&mut draft, &request.options.selection);
     check(&draft, |key| key != "domain").map_err(Failure::Configuration)?;
-    note_outside_paths(&draft, &disk);
+    let is_first = !request.options.is_repeat();
+    if is_first {
+        note_outside_paths(&draft, &disk);
+    }
     let jobs = match cell {
         Ok((jobs, _)) => {
             check_names(&draft, &jobs)?;
@@ -209,10 +227,12 @@ pub(crate) async fn read(
                 facts.other_jobs = jobs_of_other_stacks(&draft, &jobs, session).await?;
                 converter.convert(&facts)?;
             }
-            if purpose == Purpose::Run {
-                build_images(&draft, request.options, session).await?;
+            if is_first {
+                if purpose == Purpose::Run {
+                    build_images(&draft, request.options, session).await?;
+                }
+                pull_images(&draft, purpose, session).await?;
             }
-            pull_images(&draft, purpose, session).await?;
             facts.images = describe_images(&draft, purpose, session).await?;
             jobs
         }
@@ -234,7 +254,9 @@ pub(crate) async fn read(
     let new = stack.jobs.iter().filter(|job| jobs.iter().all(|known| known.name != job.name));
     let mut notes: Vec<&Message> = stack.notes.iter().chain(new.flat_map(|job| &job.remarks)).collect();
     notes.sort_by_key(|note| (&note.place.source.path, note.place.span.start));
-    notes.iter().for_each(|note| say!("{}", printable(&note.to_string())));
+    if is_first {
+        notes.iter().for_each(|note| say!("{}", printable(&note.to_string())));
+    }
     match purpose {
         Purpose::Run => disk.send_images(&stack.jobs, session).await?,
         Purpose::Show | Purpose::Convert if disk.has_images() => {
@@ -262,6 +284,7 @@ pub(crate) async fn read(
         places: Places(stack.jobs),
         release,
         patch,
+        keeps_changes: converter.keeps_edits,
     })
 }
 
@@ -297,7 +320,9 @@ fn input(request: &Request<'_>, purpose: Purpose) -> Result<(Input, PathBuf), Fa
     // `sudo` removes the variable, which would turn `$PWD/data` into the node's `/data`.
     let working_directory = env::current_dir().ok().filter(|_| cfg!(unix));
     let default_pwd = working_directory.map(|path| ("PWD".to_owned(), path.to_string_lossy().into_owned()));
+    let sharing = request.options.copy.as_ref().filter(|copy| copy.shares_images);
     let input = Input {
+        images_of: sharing.map(|copy| copy.original.name.clone()),
         files: request.files.iter().map(PathBuf::from).collect(),
         directory: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         stack: request.options.stack.clone(),

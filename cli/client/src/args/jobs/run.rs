@@ -121,6 +121,11 @@ pub(crate) enum OnChanges {
 }
 
 impl Run {
+    /// Returns the overrides of `--set` and `--count`.
+    pub(crate) fn sets(&self) -> Vec<DocumentOverride> {
+        self.set.iter().cloned().chain(self.count.map(DocumentOverride::count)).collect()
+    }
+
     pub(crate) fn on_changes(&self) -> OnChanges {
         match (self.overwrite, self.keep_changes) {
             (true, _) => OnChanges::Overwrite,

@@ -25,6 +25,8 @@ pub(crate) struct ComposeOptions {
     // Only `covey up` selects services.
     #[arg(skip)]
     pub(crate) selection: super::up::Selection,
+    #[arg(skip)]
+    pub(crate) copy: Option<Box<ForCopy>>,
     /// Include services with this profile; may be repeated
     #[arg(long, value_name = "NAME", help_heading = "Compose files")]
     pub(crate) profile: Vec<String>,
@@ -45,7 +47,22 @@ pub(crate) struct ComposeOptions {
     pub(crate) env_file: Vec<PathBuf>,
 }
 
+/// How to convert Compose files for a copy of a stack.
+#[derive(Debug, Clone)]
+pub(crate) struct ForCopy {
+    /// The stack whose stored variables and edits apply.
+    pub(crate) original: JobName,
+    /// Whether the services run the images that were built for the original.
+    pub(crate) shares_images: bool,
+    /// Whether an earlier conversion has built and pulled the images, and has printed the notes.
+    pub(crate) is_repeat: bool,
+}
+
 impl ComposeOptions {
+    pub(crate) fn is_repeat(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.is_repeat)
+    }
+
     pub(crate) fn is_set(&self) -> bool {
         let has_choices = !self.ignore.is_empty() || self.no_build || self.force_recreate;
         let has_site = self.in_place || self.no_in_place;

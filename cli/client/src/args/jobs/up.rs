@@ -2,10 +2,14 @@
 
 use std::{collections::BTreeMap, path::PathBuf, str::FromStr};
 
+use api::JobName;
 use clap::{Args, ValueEnum};
 
 use super::{run::Run, stack::ComposeOptions, wait_options::WaitOptions};
-use crate::{args::number, jobfile::DocumentOverride};
+use crate::{
+    args::{number, values::names::parse_job},
+    jobfile::DocumentOverride,
+};
 
 /// Deploy a Compose file, or some of its services
 ///
@@ -14,11 +18,14 @@ use crate::{args::number, jobfile::DocumentOverride};
 ///
 /// If you name services, covey deploys only those and the services that they depend on. All others stay as they are.
 ///
+/// With --rehearse, covey first tries the release on a confined copy of the stack and its data. The real release begins only
+/// if that succeeds. --data-from starts such a copy under a name of your choice, and keeps it.
+///
 /// The command also accepts the job files of `covey run`, but never an image. `covey compose` takes the exact syntax of
 /// `docker compose`, for use in scripts.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey up --wait\n  covey up --no-deps web\n  covey up -f compose.prod.yaml --scale web=3"
+    after_help = "Examples:\n  covey up --wait\n  covey up --no-deps web\n  covey up -f compose.prod.yaml --scale web=3\n  covey up --rehearse --wait\n  covey up --stack staging --data-from shop"
 )]
 pub(crate) struct Up {
     /// Services of the Compose file, or files [default: all services of compose.yaml]
@@ -82,6 +89,42 @@ pub(crate) struct Up {
     pub(crate) only: Option<Step>,
     #[command(flatten)]
     pub(crate) compose: ComposeOptions,
+    #[command(flatten)]
+    pub(crate) copying: CopyOptions,
+}
+
+// No doc comment: clap would show it in place of the command's description.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct CopyOptions {
+    /// Try the release on a copy of the stack and its data first
+    #[arg(long, group = "copy_mode", conflicts_with_all = ["dry_run", "only", "create"], help_heading = "Copies")]
+    pub(crate) rehearse: bool,
+    /// Keep the copy of a rehearsal, so that you can examine it
+    #[arg(long, requires = "rehearse", conflicts_with = "data_from", help_heading = "Copies")]
+    pub(crate) keep: bool,
+    /// Create the stack that --stack names as a confined copy, with the data of this stack
+    #[arg(
+        long,
+        value_name = "STACK",
+        value_parser = parse_job,
+        group = "copy_mode",
+        requires = "stack",
+        conflicts_with_all = ["dry_run", "only", "in_place"],
+        help_heading = "Copies"
+    )]
+    pub(crate) data_from: Option<JobName>,
+    /// Copy the data straight from the volumes, even if they have backups
+    #[arg(long, requires = "copy_mode", help_heading = "Copies")]
+    pub(crate) live: bool,
+    /// Let the copy reach a job, a stack, an IPv4 address or `outside`; may be repeated
+    #[arg(long, value_name = "RULE", requires = "copy_mode", help_heading = "Copies")]
+    pub(crate) allow: Vec<String>,
+}
+
+impl CopyOptions {
+    pub(crate) fn is_set(&self) -> bool {
+        self.rehearse || self.data_from.is_some()
+    }
 }
 
 /// The value of `--scale`.

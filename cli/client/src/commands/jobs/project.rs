@@ -195,7 +195,11 @@ pub(crate) async fn task_with_volumes(target: Target, session: &Session) -> Resu
 /// `covey up`.
 pub(crate) async fn up(args: Up, session: &Session) -> Result<(), Failure> {
     let step = args.only;
+    let copying = args.copying.clone();
     let run = into_run(args)?;
+    if copying.is_set() {
+        return Box::pin(super::copies::up(run, &copying, session)).await;
+    }
     let Some(step) = step else { return super::run::run(run, session).await };
     let owner = run.owner.clone().or_else(remembered_owner);
     let request = Request {

@@ -18,7 +18,7 @@ use model::{
     error::Refusal,
     job::{Job, container::Source},
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     goal::time_left,
@@ -36,8 +36,7 @@ use crate::{
         compose_file::{self, Places, Request},
         configuration::{self, Described},
     },
-    jobfile::{self, DocumentOverride},
-    output,
+    jobfile, output,
     session::Session,
 };
 
@@ -54,17 +53,10 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
     if args.sources.is_empty() {
         args.sources = default_file::default_files()?;
     }
-    let mut sets = args.set.clone();
-    sets.extend(args.count.map(DocumentOverride::count));
+    let sets = args.sets();
     let prepared = if compose_file::is_compose(&args.sources)? {
         args.owner = args.owner.or_else(remembered_owner);
-        let request = Request {
-            files: &args.sources,
-            options: &args.compose,
-            owner: args.owner.as_ref(),
-            sets: &sets,
-            on_changes: args.on_changes(),
-        };
+        let request = Request::of(&args, &sets);
         match args.dry_run {
             true => stack::preview(&request, session).await?,
             false => stack::prepare(&request, &args, session).await?,
@@ -81,13 +73,36 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
         let jobs = configuration::read(&args.sources, &args.allow_read, &sets, session).await?;
         Prepared { jobs, ..Prepared::default() }
     };
-    let Prepared { jobs: described, places, left_out, release, patch } = prepared;
-    described.iter().for_each(|it| note_paths_without_backup(&it.file.job));
-    if args.dry_run {
-        let changes = update::changes(&described, args.owner, session).await;
-        let changes = changes.map_err(|why| with_line(why, &args.sources, &places))?;
-        return session.out.print(&update::with_patch(changes, patch), output::diff);
+    if !args.dry_run {
+        return submit(prepared, &args, session).await;
     }
+    prepared.jobs.iter().for_each(|it| note_paths_without_backup(&it.file.job));
+    let changes = update::changes(&prepared.jobs, args.owner, session).await;
+    let changes = changes.map_err(|why| with_line(why, &args.sources, &prepared.places))?;
+    session.out.print(&update::with_patch(changes, prepared.patch), output::diff)
+}
+
+/// Submits the jobs, prints the result, and waits if the user has asked for that.
+pub(super) async fn submit(prepared: Prepared, args: &args::Run, session: &Session) -> Result<(), Failure> {
+    send(prepared, args, session).await?.follow(args, session).await
+}
+
+/// A submission that the cell has accepted.
+pub(super) struct Accepted {
+    response: Value,
+    release: Option<ReleaseName>,
+    targets: Vec<wait::Target>,
+    places: Places,
+}
+
+/// Submits the jobs, and prints what that has changed.
+pub(super) async fn send(
+    prepared: Prepared,
+    args: &args::Run,
+    session: &Session,
+) -> Result<Accepted, Failure> {
+    let Prepared { jobs: described, places, left_out, release, .. } = prepared;
+    described.iter().for_each(|it| note_paths_without_backup(&it.file.job));
     let mut targets = Vec::new();
     let mut jobs = Vec::new();
     for Described { file, origin, .. } in described {
@@ -127,16 +142,24 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
     let lines = targets.iter().zip(&submitted).map(|((_, job), done)| report(&job.name, done));
     let text = lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune, is_release);
     session.out.print_unless_json(&text)?;
-    let waiting = follow_release(release, args.owner.clone(), args.waiting, session).await;
-    let waiting = waiting.map_err(|why| with_line(why, &args.sources, &places))?;
-    if !waiting.wait {
-        return if session.out.is_json() { session.out.print_json(&done) } else { Ok(()) };
-    }
     let targets = targets.into_iter().zip(&submitted);
-    let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version));
-    wait::until_settled(targets, waiting.timeout, session)
-        .await
-        .map_err(|why| with_line(why, &args.sources, &places))
+    let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version)).collect();
+    Ok(Accepted { response: done, release, targets, places })
+}
+
+impl Accepted {
+    /// Waits for the effect if the user has asked for that, and prints the command's JSON document.
+    pub(super) async fn follow(self, args: &args::Run, session: &Session) -> Result<(), Failure> {
+        let Accepted { response, release, targets, places } = self;
+        let waiting = follow_release(release, args.owner.clone(), args.waiting, session).await;
+        let waiting = waiting.map_err(|why| with_line(why, &args.sources, &places))?;
+        if !waiting.wait {
+            return if session.out.is_json() { session.out.print_json(&response) } else { Ok(()) };
+        }
+        wait::until_settled(targets, waiting.timeout, session)
+            .await
+            .map_err(|why| with_line(why, &args.sources, &places))
+    }
 }
 
 /// Names the release that a submission belongs to, and waits for its end if the user asked for that. Returns `waiting` with
@@ -159,7 +182,7 @@ pub(crate) async fn follow_release(
 
 /// Prefixes an error with the line of the job file or Compose file that causes it.
 fn with_line(mut failure: Failure, sources: &[String], places: &Places) -> Failure {
-    let find_key = |document: &serde_json::Value| match &failure {
+    let find_key = |document: &Value| match &failure {
         Failure::Refused(refusal) => {
             blame::denied_key(document, refusal).or_else(|| blame::route_key(document, refusal))
         }

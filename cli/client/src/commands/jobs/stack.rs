@@ -35,6 +35,8 @@ pub(crate) struct Prepared {
     pub(crate) release: Option<Box<ReleaseInputs>>,
     /// The changes of the stack's source, as the lines of a patch.
     pub(crate) patch: Vec<String>,
+    /// Whether the user has chosen to keep the changes that were made outside of their files.
+    pub(crate) keeps_changes: bool,
 }
 
 /// Converts Compose files into jobs, and changes nothing.
@@ -43,13 +45,7 @@ pub(crate) async fn preview(request: &Request<'_>, session: &Session) -> Result<
     configuration::note_uncompared_secrets(&converted);
     let places = take(&mut converted.places);
     let patch = take(&mut converted.patch);
-    Ok(Prepared {
-        jobs: configuration::of_stack(converted),
-        places,
-        left_out: Vec::new(),
-        release: None,
-        patch,
-    })
+    Ok(Prepared { jobs: configuration::of_stack(converted), places, patch, ..Prepared::default() })
 }
 
 /// Converts Compose files into a release, and builds its images.
@@ -69,6 +65,8 @@ pub(crate) async fn prepare(
     let secrets = take(&mut converted.secrets);
     let places = take(&mut converted.places);
     let left_out = take(&mut converted.left_out);
+    let patch = take(&mut converted.patch);
+    let keeps_changes = converted.keeps_changes;
     let jobs = configuration::of_stack(converted);
     match &mut release {
         Some(release) => {
@@ -82,7 +80,7 @@ pub(crate) async fn prepare(
             set_secrets(secrets, &jobs, args, session).await.map_err(|why| places.add_to(why))?;
         }
     }
-    Ok(Prepared { jobs, places, left_out, release, patch: Vec::new() })
+    Ok(Prepared { jobs, places, left_out, release, patch, keeps_changes })
 }
 
 /// Sets a stack's secrets one by one, in a cell that records no releases yet.

@@ -15,7 +15,7 @@ use api::{
     calls::{self, ReleaseInputs},
     documents::sources::{StackSource, StackVariable, VariableOrigin, Variables},
 };
-use compose::{ALL_SERVICES, Facts, Input, Stack, clean_path};
+use compose::{ALL_SERVICES, Facts, Input, ServiceName, Stack, clean_path};
 use jobtext::{
     changes::{EditFate, contested_variables, describe_edit, fate_of, keep_authors, keep_edits},
     source::{Recorded, file_key, interpolated, values_from},
@@ -58,7 +58,7 @@ pub(super) struct Converter<'a> {
     usable: Variables,
     /// The stored variables and files that the user has chosen over their own.
     kept: BTreeSet<String>,
-    keeps_edits: bool,
+    pub(super) keeps_edits: bool,
 }
 
 /// The result of one conversion.
@@ -89,6 +89,12 @@ pub(crate) fn check_owner(stack: &JobName, source: &StackSource) -> Result<(), F
     Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)))
 }
 
+/// Returns the name that a job of the stack `original` has in a copy with these services.
+pub(crate) fn job_in_copy(job: &str, original: &str, services: &[ServiceName]) -> Option<String> {
+    let service = services.iter().find(|service| compose::job_name(original, &service.name) == job)?;
+    Some(service.job.clone())
+}
+
 async fn read_stored(stack: &JobName, session: &Session) -> Result<(StackSource, Variables), Failure> {
     let source = session.read(calls::ShowSource { stack: stack.clone() }).await?;
     let call = calls::ListVariables { stack: stack.clone(), release: None, show_env: true };
@@ -108,7 +114,7 @@ impl<'a> Converter<'a> {
             owner: request.owner.cloned(),
             name: compose::stack_name(&input, disk).map_err(failure)?,
         };
-        let (source, stored) = match read_stored(&stack, session).await {
+        let (mut source, mut stored) = match read_stored(&stack, session).await {
             Ok(found) => found,
             // covey 2.0.0 does not know these calls.
             Err(Failure::Refused(why)) if why.code == ErrorCode::Invalid => Default::default(),
@@ -120,6 +126,20 @@ impl<'a> Converter<'a> {
             // The caller reports that the cell cannot be reached.
             Err(_) => Default::default(),
         };
+        if let Some(copy) = &request.options.copy {
+            let (original, variables) = read_stored(&copy.original, session).await?;
+            let services = compose::outline(&input, disk).map_err(failure)?.services;
+            let in_copy = |edit: Edit| {
+                let job = job_in_copy(&edit.job, &copy.original.name, &services)?;
+                Some(Edit { job, ..edit })
+            };
+            source.edits = original.edits.into_iter().filter_map(in_copy).collect();
+            source.ignored = original.ignored;
+            source.recreated = original.recreated;
+            // A copy has no host paths, so it gets the files of a stack that runs in place from this machine.
+            source.folder = None;
+            stored = variables;
+        }
         match check_owner(&stack, &source) {
             Err(why) if purpose == Purpose::Run => return Err(why),
             Err(why) if purpose == Purpose::Show => {
@@ -233,7 +253,7 @@ impl<'a> Converter<'a> {
         }
 
         self.keeps_edits = request.on_changes == OnChanges::Keep;
-        if !changes.is_empty() {
+        if !changes.is_empty() && request.options.copy.is_none() {
             let effect = if self.keeps_edits { "stay as they are" } else { "would be overwritten" };
             say!("these changes are not in your files or your environment, and {effect}:");
             changes.iter().for_each(|change| say!("  {}", printable(change)));
