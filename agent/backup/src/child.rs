@@ -9,7 +9,7 @@
 
 use std::{
     env,
-    io::{Write as _, stdin, stdout},
+    io::{self, BufWriter, Write, stdin, stdout},
     path::PathBuf,
     process::ExitCode,
     sync::mpsc::{Receiver, channel},
@@ -23,10 +23,15 @@ use crate::{Error, Moment, Outcome, Request, Result, Writers, confine, pause};
 /// The first argument of the covey binary that selects this process.
 pub const SUBCOMMAND: &str = "backup-process";
 
+/// The maximum size of one piece of output.
+pub const MAX_OUTPUT_BYTES: usize = 256 << 10;
+
 /// A message from the backup process to the agent.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Message {
     Writers(Moment),
+    /// This line is followed by that many raw bytes, at most [`MAX_OUTPUT_BYTES`].
+    Output(usize),
     /// The result of the request. This is always the last message.
     Done(Result<Outcome>),
 }
@@ -49,6 +54,27 @@ impl Writers for Agent {
     fn cgroups(&mut self, moment: Moment) -> Result<Vec<PathBuf>> {
         self.write(&Message::Writers(moment)).and_then(|()| self.read())
     }
+}
+
+/// Sends what is written to it as [`Message::Output`].
+struct Output;
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let piece = &bytes[..bytes.len().min(MAX_OUTPUT_BYTES)];
+        let mut agent = stdout().lock();
+        writeln!(agent, "{}", serde_json::to_string(&Message::Output(piece.len()))?)?;
+        agent.write_all(piece).map(|()| piece.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        stdout().flush()
+    }
+}
+
+/// Returns the stream of raw data to the agent.
+pub(crate) fn output() -> impl Write {
+    BufWriter::with_capacity(MAX_OUTPUT_BYTES, Output)
 }
 
 fn parse<T: DeserializeOwned>(line: &str) -> Result<T> {

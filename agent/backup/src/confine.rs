@@ -60,13 +60,13 @@ impl Access {
             let store = Path::new(&request.store.url).join(".");
             match &request.work {
                 Work::Prepare | Work::Save(_) | Work::Dump(_) => writable.push(store),
-                Work::List | Work::Restore(_) => readable.push(store),
+                Work::List | Work::Fetch(_) | Work::Restore(_) => readable.push(store),
             }
         } else {
             readable.extend(network_paths());
         }
         match &request.work {
-            Work::Prepare | Work::List => {}
+            Work::Prepare | Work::List | Work::Fetch(_) => {}
             Work::Dump(save) => writable.push(save.stage.clone()),
             Work::Save(save) => {
                 readable.push(save.source.clone());

@@ -6,6 +6,7 @@
 //!
 //! `save` creates a backup: `scan` lists the files, `stage` copies the changing ones to the local disk, and
 //! `pause` freezes their writers for the last pass. `restore` writes a backup into a new directory.
+//! `fetch` streams a part of one.
 //! `repository` lists and deletes backups, and `store` reads and writes the files of a repository.
 //! [`dump`] stores the output of a command as a backup.
 //! [`transfer`] copies a directory directly to another node, without a repository.
@@ -15,6 +16,7 @@ pub mod child;
 mod confine;
 pub mod dump;
 mod estimate;
+mod fetch;
 mod fuzzing;
 mod nodes;
 mod parallel;
@@ -35,6 +37,7 @@ use std::{fmt::Display, io, path::Path, path::PathBuf};
 use serde::{Deserialize, Serialize};
 
 pub use self::allowance::Allowance;
+pub use self::fetch::{Fetch, Form, ListedFile, Listing};
 pub use self::fuzzing::fuzz;
 pub use self::pause::{Moment, Writers};
 use self::repository::Repo;
@@ -73,6 +76,8 @@ pub enum Work {
     /// Stores the output of a command, as described in [`dump`]. `source` and `max_pause_ms` are unused.
     Dump(Save),
     List,
+    /// Writes to standard output, as described for [`child::Message::Output`].
+    Fetch(Fetch),
     Save(Save),
     Restore(Restore),
 }
@@ -92,6 +97,8 @@ pub struct Save {
     pub origin: String,
     /// The id of the user who owns the source. Only backups with the same id count for `keep`.
     pub owner_id: Option<String>,
+    /// The number of the release that the source's stack is on.
+    pub release: Option<u64>,
     /// The number of backups to retain, or `None` to retain all of them.
     pub keep: Option<u32>,
     /// The backup fails if the writers would be frozen for longer, in milliseconds.
@@ -123,6 +130,8 @@ pub struct Backup {
     pub time_ms: u64,
     pub host: String,
     pub origin: String,
+    /// See [`Save::release`].
+    pub release: Option<u64>,
     /// See [`Save::owner_id`].
     pub owner_id: Option<String>,
     /// Whether the backup is the output of a command, in the single file `/dump`. `names` is then empty.
@@ -167,6 +176,8 @@ pub enum Fault {
     NoBackup,
     /// The writers would be frozen for longer than [`Save::max_pause_ms`]. The message never contains file names.
     LongPause,
+    /// The backup has no suitable file at the requested path.
+    Path,
     /// The backup does not fit into its [`Allowance`].
     Limit,
     /// A problem with the files on this node, or with the tasks that write to them.
@@ -207,6 +218,11 @@ pub fn run(request: &Request, writers: &mut dyn Writers) -> Result<Outcome> {
             allowance::save_within(request, save, |repo| save::save(repo, save, &save::USUAL, writers))
         }
         Work::Dump(save) => allowance::save_within(request, save, |repo| dump::save(repo, save)),
+        Work::Fetch(fetch) => {
+            let repo = Repo::open(store, repository)?;
+            let repo = repo.ok_or_else(|| Error::new(Fault::NoBackup, "the store has no backup of it"))?;
+            fetch::fetch(&repo, fetch, child::output()).map(|backup| only(vec![backup]))
+        }
         Work::Restore(restore) => {
             let repo = Repo::open(store, repository)?;
             let repo = repo.ok_or_else(|| Error::new(Fault::NoBackup, "the store has no backup of it"))?;

@@ -20,6 +20,7 @@ pub(crate) const DUMP: &str = "dump";
 /// The prefixes of tags that carry a value.
 pub(crate) const ORIGIN: &str = "origin=";
 pub(crate) const OWNER: &str = "owner=";
+pub(crate) const RELEASE: &str = "release=";
 pub(crate) const PAUSE: &str = "pause_ms=";
 /// A backup that is dated before an older one has this tag, with the time in milliseconds by which it is sorted.
 pub(crate) const ORDER: &str = "order_ms=";
@@ -166,6 +167,7 @@ pub(crate) fn describe(snapshot: &SnapshotFile) -> Backup {
         id: snapshot.id.to_hex().as_str().into(),
         time_ms: u64::try_from(snapshot.time.timestamp().as_millisecond()).unwrap_or(0),
         host: snapshot.hostname.clone(),
+        release: tag(RELEASE).and_then(|number| number.parse().ok()),
         origin: tag(ORIGIN).unwrap_or_default().into(),
         owner_id: tag(OWNER).map(str::to_owned),
         is_dump,

@@ -28,7 +28,9 @@ use crate::{
     estimate::Pass,
     nodes,
     pause::{check_estimate, paused, usable},
-    repository::{COMPLETE, INCOMPLETE, Indexed, ORDER, ORIGIN, OWNER, PAUSE, Repo, describe, order_ms},
+    repository::{
+        COMPLETE, INCOMPLETE, Indexed, ORDER, ORIGIN, OWNER, PAUSE, RELEASE, Repo, describe, order_ms,
+    },
     scan::{Entry, Kind, Source, track_writes},
     stage::Stage,
 };
@@ -216,6 +218,9 @@ pub(crate) fn complete(
     snapshot.tags = Default::default();
     snapshot.tags.add(COMPLETE.into());
     snapshot.tags.add(format!("{ORIGIN}{}", save.origin));
+    if let Some(number) = save.release {
+        snapshot.tags.add(format!("{RELEASE}{number}"));
+    }
     if let Some(id) = &save.owner_id {
         snapshot.tags.add(format!("{OWNER}{id}"));
     }

@@ -86,6 +86,7 @@ impl Site {
         let host = "n1".into();
         let origin = "o".into();
         let save = Save {
+            release: None,
             time_offset_ms: self.time_offset_ms,
             source,
             stage: stage.path().into(),
@@ -131,6 +132,7 @@ fn the_backups_of_all_jobs_of_a_tenant_share_one_allowance() {
     let back_up = |owner: &str, job: &str| {
         let stage = tempfile::tempdir().unwrap();
         let work = Work::Save(Save {
+            release: None,
             time_offset_ms: 0,
             owner_id: None,
             source: site.path("source"),

@@ -5,6 +5,7 @@
 //! - `dump` runs a job's dump command for such a step.
 //! - `filling` puts the data of one task into the volumes of another.
 //! - `owned` selects the backups that a user may list and restore.
+//! - `fetch` lists and streams the files of a backup.
 //! - `store` obtains the store's credentials.
 //! - `cell_snapshot` takes a snapshot of the cell.
 //! - `snapshots` keeps the cell's snapshots in the store.
@@ -14,6 +15,7 @@
 pub mod cell_snapshot;
 mod contents;
 mod dump;
+pub mod fetch;
 pub mod filling;
 pub mod moving;
 pub mod owned;
@@ -88,6 +90,8 @@ pub struct Backups {
     lists: process::Turns,
     commands: process::Turns,
     scheduled: process::Turns,
+    /// The queue for downloads, which take as long as their clients want.
+    fetches: process::Turns,
     /// The queue for outgoing moves. Incoming moves use `arrivals`, so that two nodes never wait for each
     /// other.
     moves: process::Turns,
@@ -118,6 +122,7 @@ impl Backups {
             lists: Default::default(),
             commands: Default::default(),
             scheduled: Default::default(),
+            fetches: Default::default(),
             moves: Default::default(),
             arrivals: Default::default(),
             statuses: Default::default(),
@@ -189,6 +194,7 @@ fn unexpected() -> Refusal {
 }
 
 fn document(backup: backup::Backup) -> Backup {
+    let release = backup.release;
     let backup::Backup {
         id,
         time_ms,
@@ -207,6 +213,7 @@ fn document(backup: backup::Backup) -> Backup {
     Backup {
         id,
         time: clock::rfc3339(time_ms),
+        release,
         node: host,
         origin,
         is_dump,

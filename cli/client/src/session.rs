@@ -172,9 +172,12 @@ impl Session {
     pub(crate) async fn open_stream(&self, call: impl Into<Call>) -> Result<(Value, StreamHalves), Failure> {
         let failed = |why: SendError| Failure::from_send_error(&self.endpoint, why);
         let mut answer = self.endpoint.send(&self.request(call)).await.map_err(failed)?;
-        match self.next_reply(&mut answer).await.map_err(failed)? {
-            Some(Reply::Item(document)) => Ok((document, answer.into_halves())),
-            _ => Err(failed(ClientError::Closed.into())),
+        loop {
+            match self.next_reply(&mut answer).await.map_err(failed)? {
+                Some(Reply::Progress { .. }) => {}
+                Some(Reply::Item(document)) => return Ok((document, answer.into_halves())),
+                _ => return Err(failed(ClientError::Closed.into())),
+            }
         }
     }
 

@@ -137,6 +137,9 @@ const CALLS: &str = r#"
 {"volumes": {"start_empty": {JOB, "index": 0}}}
 {"volumes": {"rename_volumes": {JOB, "index": 0, "to_job": "none", "to_index": 0}}}
 {"backups": {"back_up_volumes": {JOB, "index": 0}}}
+{"backups": {"list_backup_files": {JOB, "index": 0, "backup": "4b", "path": ""}}}
+{"backups": {"fetch_backup": {JOB, "index": 0, "backup": "4b", "path": "dump", "as_archive": false}}}
+{"backups": {"check_restore": {JOB, "index": 0, "replace": false}}}
 {"backups": {"list_backups": {JOB, "index": 0}}}
 {"backups": {"restore_volumes": {JOB, "index": 0, "on": "none", "replace": false}}}
 {"volumes": {"move_volumes": {JOB, "index": 0, "to": "none"}}}
@@ -310,6 +313,7 @@ fn every_verb_has_a_request() {
 /// Calls that reach into a job. Their action is `entering`, so the receiving node checks the job's rights.
 const ENTER_DIRECTLY: &str =
     "Exec CopyOut CopyIn PortForward RemoveVolumes MoveVolumes EvacuateVolumes AccessFiles
+    ListBackupFiles FetchBackup CheckRestore
     BackUpVolumes RestoreVolumes VerifyVolumes";
 /// Calls that propose a command, for which the ledger checks the job's rights.
 const ENTER_BY_COMMAND: &str =

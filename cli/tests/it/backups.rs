@@ -141,6 +141,47 @@ async fn running_volumes_are_copied_at_one_moment_without_a_store() {
     assert_eq!(fs::read_dir(volumes.join(".work")).unwrap().count(), 0);
 }
 
+#[testing::needs(root, tools)]
+#[test]
+fn files_of_a_backup_are_fetched_while_the_task_runs_and_a_job_is_restored_whole_or_not_at_all() {
+    let (node, password) = node_with_password();
+    let store = node.dir.path().join("store");
+    fs::create_dir(&store).unwrap();
+    set_directory(&node, &store, &password);
+    node.run_job(&format!("name = 'db'\ncount = 2{COUNTER}"));
+    let uploads = node.dir.path().join("data/volumes/root/db/0/data/uploads");
+    let content: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 251) as u8).collect();
+    fs::create_dir(&uploads).unwrap();
+    fs::write(uploads.join("large"), &content).unwrap();
+    fs::write(uploads.join("note"), "old").unwrap();
+    let both = || node.json(&["volume", "ls", "--json"])["items"].as_array().unwrap().len() == 2;
+    until("the volumes of both tasks are known", both);
+    assert_eq!(document(&node, "volume backup db")["items"].as_array().unwrap().len(), 2);
+    fs::write(uploads.join("note"), "new").unwrap();
+
+    assert_eq!(
+        document(&node, "volume files db/0 /data/uploads --backup")["items"][0]["path"],
+        "data/uploads/large"
+    );
+    assert_eq!(ok(&node, "volume restore db/0 --path data/uploads/note --to -").trim(), "old");
+    let local = node.dir.path().join("fetched");
+    let fetch = |path: &str| format!("volume restore db/0 --path {path} --to {}", local.display());
+    refused(&node, &fetch("/data/none"), "does not contain");
+    assert!(!local.exists());
+    ok(&node, &fetch("/data/uploads"));
+    assert!(fs::read(local.join("uploads/large")).unwrap() == content);
+    refused(&node, &fetch("/data/uploads"), "exists already");
+    refused(&node, "volume restore db/0 --path /data/uploads --to -", "not a regular file");
+
+    ok(&node, "stop db/0");
+    refused(&node, "volume restore db/0/data --replace", "including log");
+    refused(&node, "volume restore db --replace", "nothing was restored");
+    assert_eq!(fs::read_to_string(uploads.join("note")).unwrap(), "new");
+    ok(&node, "stop db");
+    ok(&node, "volume restore db --replace");
+    assert_eq!(fs::read_to_string(uploads.join("note")).unwrap(), "old");
+}
+
 /// An S3 server with the bucket `backups`.
 struct Moto(Child, String);
 

@@ -33,6 +33,15 @@ fn calls() -> Vec<Call> {
     let schedule = SnapshotSchedule { schedule: BackupSchedule("@daily".into()), keep: 7 };
     vec![
         Call::from(calls::BackUpVolumes { job: db(), index: 0 }),
+        Call::from(calls::ListBackupFiles { job: db(), index: 0, backup: "4b".into(), path: "data".into() }),
+        Call::from(calls::FetchBackup {
+            job: db(),
+            index: 0,
+            backup: "4b".into(),
+            path: "dump".into(),
+            as_archive: true,
+        }),
+        Call::from(calls::CheckRestore { job: db(), index: 0, replace: true }),
         Call::from(calls::ListBackups { job: db(), index: 0 }),
         Call::from(calls::RestoreVolumes {
             job: db(),

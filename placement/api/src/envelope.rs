@@ -127,6 +127,7 @@ impl Response for upgrades::Upgrade {
 }
 
 impl Response for backups::Backup {}
+impl Response for backups::RestoreChecked {}
 impl Response for backups::Store {}
 impl Response for backups::VolumesCopied {}
 impl Response for crate::documents::copies::StackCopied {}

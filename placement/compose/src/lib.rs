@@ -33,6 +33,7 @@ use serde_json::Value;
 
 pub use self::{
     message::{Message, Place, Source, clean_path},
+    service::mounts::volume_names,
     stack::{Outline, ServiceName, convert, outline, stack_name},
     units::job_name,
     words::Advice,

@@ -8,7 +8,7 @@ mod dot_dots;
 mod files;
 mod folders;
 mod ignore;
-mod mounts;
+pub(crate) mod mounts;
 mod nfs;
 mod ports;
 mod process;

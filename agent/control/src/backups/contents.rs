@@ -2,13 +2,20 @@
 
 use agent_images::own_manifest;
 use agent_node::storage::volumes::anonymous::mount_points;
-use model::{job::container::Source, util::text::truncate, volume::VolumeKey};
+use model::{ids::JobKey, job::container::Source, util::text::truncate, volume::VolumeKey};
 
 use super::Backups;
 
 /// The maximum number of paths listed. It is small because the list is stored with each backup.
 const MAX_PATHS: usize = 20;
 const MAX_LINE_BYTES: usize = 400;
+
+/// Returns the number of the release that the job's stack is on.
+pub(super) fn release(backups: &Backups, job: &JobKey) -> Option<u64> {
+    let ledger = backups.cell.state();
+    let stack = ledger.stacks.get(&ledger.stack_of(job)?)?;
+    stack.current().map(|release| release.number)
+}
 
 /// Describes the writable paths that survive a restart but are not backed up. Returns an empty list if the
 /// job was deleted.

@@ -54,6 +54,21 @@ pub(super) async fn locate(
     Ok(found.into_iter().next())
 }
 
+/// Returns the repository that has the backup with this id, if `by` may use that backup.
+pub async fn repository_of(
+    backups: &Backups,
+    by: &Principal,
+    task: &VolumeKey,
+    id: &str,
+) -> Result<String, Refusal> {
+    let found = read_all(backups, task).await?.into_iter().find(|it| it.backup.id == id);
+    let ledger = backups.cell.state();
+    let found = found.filter(|it| ledger.may_use_backup(by, &task.job.owner, it.backup.owner_id.as_deref()));
+    let hint = "`covey volume backups` lists yours";
+    let missing = || Refusal::not_found(format!("the store has no backup of {task} that matches"), hint);
+    found.map(|it| it.repository).ok_or_else(missing)
+}
+
 /// Lists the backups of a task that `by` may use, newest first.
 pub async fn list(backups: &Backups, by: &Principal, task: &VolumeKey) -> Result<List<Backup>, Refusal> {
     let mut stored: Vec<_> = read_all(backups, task).await?.into_iter().map(|it| it.backup).collect();

@@ -13,7 +13,7 @@ use agent_core::event::RunId;
 use agent_node::runner::Containers;
 use backup::{
     Fault, Moment, Outcome, Request, Work,
-    child::{Message, SUBCOMMAND},
+    child::{MAX_OUTPUT_BYTES, Message, SUBCOMMAND},
 };
 use model::{
     error::{ErrorCode, Refusal},
@@ -28,6 +28,7 @@ use sys::pace::{COPY_CGROUP_PREFIX, TREE_VARIABLE};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     process::{Child, ChildStderr, ChildStdin, Command},
+    sync::mpsc,
     time::timeout,
 };
 
@@ -72,6 +73,8 @@ struct Process {
     containers: Arc<Containers>,
     cgroup: Placement,
     frozen: Vec<(RunId, Placement)>,
+    /// Receives the raw data that the process sends.
+    output: Option<mpsc::Sender<Vec<u8>>>,
 }
 
 /// Waits for a turn, and executes a request in a copy process. Call this only from detached work.
@@ -81,6 +84,17 @@ pub(super) async fn run(
     request: Request,
     cancel: &Cancel,
 ) -> Result<Outcome, Refusal> {
+    run_with_output(backups, turns, request, None, cancel).await
+}
+
+/// Like [`run`], for a request that produces raw data.
+pub(super) async fn run_with_output(
+    backups: &Backups,
+    turns: &Turns,
+    request: Request,
+    output: Option<mpsc::Sender<Vec<u8>>>,
+    cancel: &Cancel,
+) -> Result<Outcome, Refusal> {
     let _turn = cancel.or(turns.take(&request.repository)).await?;
     let freezable = freezable_cgroups(backups, &request.work).await?;
     let mut child = spawn(command(backups, SUBCOMMAND).args(freezable))?;
@@ -88,7 +102,7 @@ pub(super) async fn run(
         tokio::spawn(log_errors(errors));
     }
     let cgroup = join_cgroup(backups, &child, &request.repository).await;
-    let mut process = Process { containers: backups.containers.clone(), cgroup, frozen: Vec::new() };
+    let mut process = Process { containers: backups.containers.clone(), cgroup, frozen: Vec::new(), output };
     let most = if matches!(request.work, Work::List | Work::Prepare) { LIST_TIMEOUT } else { COPY_TIMEOUT };
     let outcome = cancel.or(timeout(most, process.attend(&mut child, &request))).await;
     // The process has usually exited already.
@@ -126,6 +140,7 @@ pub(super) async fn run(
             Some("`covey volume backups JOB/INDEX` and `covey cell snapshot ls` list what it has"),
         ),
         Fault::LongPause => (ErrorCode::LongPause, Some(model::job::backup::LONG_PAUSE_HINT)),
+        Fault::Path => (ErrorCode::NotFound, Some("`covey volume files NAME --backup` lists its files")),
         Fault::Limit => (
             ErrorCode::OverQuota,
             Some("keep fewer backups, or ask an admin for more: covey user quota set OWNER backups=SIZE"),
@@ -252,6 +267,13 @@ impl Process {
                 .map_err(failed)?;
             let (moment, save) = match (serde_json::from_str(&line), &request.work) {
                 (Ok(Message::Done(outcome)), _) => return Ok(Some(outcome)),
+                (Ok(Message::Output(bytes @ ..=MAX_OUTPUT_BYTES)), _) => {
+                    let Some(reader) = &self.output else { return Ok(None) };
+                    let mut piece = vec![0; bytes];
+                    output.read_exact(&mut piece).await.map_err(failed)?;
+                    reader.send(piece).await.map_err(failed)?;
+                    continue;
+                }
                 (Ok(Message::Writers(moment)), Work::Save(save)) => (moment, save),
                 _ => return Ok(None),
             };

@@ -152,6 +152,7 @@ async fn write(
     let keep = Some(ledger.settings.backups.snapshots.as_ref().map_or(DEFAULT_KEPT_BACKUPS, |it| it.keep));
     let save = Save {
         owner_id: None,
+        release: None,
         source,
         stage,
         host: backups.cell.own_name(),

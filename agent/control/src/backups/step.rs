@@ -276,6 +276,7 @@ impl LocalStep {
             host,
             origin,
             owner_id,
+            release: contents::release(backups, job),
             keep,
             max_pause_ms,
             left_out,

@@ -54,7 +54,7 @@ pub(super) fn check_rights(ledger: &Ledger, token: &Principal, action: &Action) 
 /// A token has the verbs of a task, which exclude the creation of other credentials. It may also send images.
 fn may_use(verb: Verb, has_stack: bool) -> bool {
     // Images and backups do not record their stack.
-    if [calls::RemoveImage::VERB, calls::RestoreVolumes::VERB].contains(&verb) {
+    if [calls::RemoveImage::VERB, calls::RestoreVolumes::VERB, calls::FetchBackup::VERB].contains(&verb) {
         return !has_stack;
     }
     verb.is_for_tasks() || [calls::PullImage::VERB, calls::UploadImage::VERB].contains(&verb)

@@ -4,6 +4,7 @@
 //! through another node.
 
 mod download;
+mod fetch;
 mod settings;
 
 use agent_control::backups::{

@@ -21,6 +21,7 @@ use crate::{
 pub(super) fn volumes() -> Vec<Route> {
     vec![
         Route::get::<calls::ListBackups>("/v1/jobs/{owner}/{name}/tasks/{index}/backups"),
+        Route::post::<calls::ListBackupFiles>("/v1/jobs/{owner}/{name}/tasks/{index}/backups/files"),
         Route::post::<calls::BackUpVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/backup"),
         Route::post::<calls::RestoreVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/restore"),
         Route::post::<calls::MoveVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/move"),

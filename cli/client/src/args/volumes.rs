@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::args::{
     jobs::wait_options::effect_options,
-    values::names::{Target, TaskName, VolumeName},
+    values::names::{DataName, Target, TaskName, VolumeName},
 };
 
 #[derive(Debug, Subcommand)]
@@ -17,50 +17,30 @@ pub(crate) enum Volume {
     /// A volume belongs to an index of a job, and stays on its node until you delete it. It is unused if no active job mounts it.
     #[command(after_help = "Example: covey volume ls")]
     Ls,
-    /// Copy the volumes of a task to the cell's store
+    /// Copy volumes and dumps to the cell's store
     ///
     /// The files are copied while the task runs. The task is frozen for the final pass, so the backup is
     /// crash-consistent. The job's `before_backup` runs first, and backups beyond its `backup.keep` are
-    /// deleted afterwards.
-    #[command(after_help = "Example: covey volume backup db/0")]
+    /// deleted afterwards. Several tasks are backed up one after another, and the command fails if any of them does.
+    #[command(after_help = "Examples:\n  covey volume backup db/0\n  covey volume backup shop")]
     #[command(args = effect_options())]
     Backup {
-        /// The task, or the name of a job or a volume that only one task has
-        #[arg(value_name = "JOB/INDEX")]
-        task: Target,
+        /// A stack, a service, a job, a task or a volume
+        #[arg(value_name = "NAME")]
+        name: DataName,
     },
-    /// List the backups of a task, newest first
+    /// List backups, newest first
     ///
-    /// ORIGIN changes when the task gets other volumes, such as empty ones after the loss of its node.
+    /// ORIGIN changes when the task gets other volumes, such as empty ones after the loss of its node. RELEASE is the
+    /// release that the task's stack was on.
     #[command(after_help = "Example: covey volume backups db/0")]
     Backups {
-        /// The task, or the name of a job or a volume that only one task has
-        #[arg(value_name = "JOB/INDEX")]
-        task: Target,
+        /// A stack, a service, a job, a task or a volume
+        #[arg(value_name = "NAME")]
+        name: DataName,
     },
-    /// Restore a task's volumes from a backup
-    ///
-    /// Fails while a task is using the volumes. The task next starts on the node that has the restored
-    /// volumes.
-    #[command(
-        after_help = "Examples:\n  covey stop db/0 && covey volume restore db/0 --replace && covey restart db/0\n  \
-                      covey volume restore db/0 4bba301e --on h2"
-    )]
     #[command(args = effect_options())]
-    Restore {
-        /// The task
-        #[arg(value_name = "JOB/INDEX")]
-        task: TaskName,
-        /// A prefix of the backup's id [default: the newest]
-        #[arg(value_name = "ID")]
-        backup: Option<String>,
-        /// Restore on this node [default: the volumes' node, or else the one you are connected to]
-        #[arg(long, value_name = "NODE")]
-        on: Option<String>,
-        /// Discard the current data in the task's volumes
-        #[arg(long)]
-        replace: bool,
-    },
+    Restore(Restore),
     /// Move a task with its volumes to another node
     ///
     /// covey copies the volumes directly to the new node while the task runs. Then it stops the task, copies the last changes, and
@@ -129,16 +109,22 @@ pub(crate) enum Volume {
         #[arg(value_name = "CMD", trailing_var_arg = true)]
         command: Vec<String>,
     },
-    /// List the files in a volume, largest first
+    /// List the files in a volume or a backup, largest first
     ///
     /// The size of a directory includes its content. The task need not be running.
-    #[command(after_help = "Examples:\n  covey volume files db/0/data\n  covey volume files db/0/data dumps")]
+    #[command(
+        after_help = "Examples:\n  covey volume files db/0/data\n  covey volume files db/0/data dumps\n  \
+                      covey volume files db /data/dumps --backup"
+    )]
     Files {
-        /// The task, and the name of the volume
+        /// The task, and the name of the volume; with --backup also a stack, a service or a job
         #[arg(value_name = "JOB/INDEX/NAME")]
-        volume: VolumeName,
-        /// A directory, relative to the volume [default: the volume itself]
+        volume: DataName,
+        /// A directory, relative to the volume; with --backup also a path in the container [default: the top]
         path: Option<String>,
+        /// List a backup instead; by default the newest
+        #[arg(long, value_name = "ID", num_args = 0..=1)]
+        backup: Option<Option<String>>,
     },
     /// Delete files in a volume, for example to free space on a full disk
     ///
@@ -216,6 +202,45 @@ pub(crate) enum Volume {
         #[arg(long, short)]
         yes: bool,
     },
+}
+
+/// Restore volumes from a backup, or fetch files or a dump
+///
+/// A restore replaces all volumes of a task, and fails while a task is using them. The task next starts on the node that
+/// has the restored volumes. For several tasks, all are checked before the first is restored.
+///
+/// With --to, the command fetches a file, a directory or a dump to this machine, and changes nothing in the cell. It
+/// never overwrites a local file.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  covey stop db/0 && covey volume restore db/0 --replace && covey restart db/0\n  \
+                  covey volume restore db/0 4bba301e --on h2\n  \
+                  covey volume restore shop --into staging --replace\n  \
+                  covey volume restore web --path /srv/uploads/logo.png --to .\n  \
+                  covey volume restore db --to - > db.sql"
+)]
+pub(crate) struct Restore {
+    /// A stack, a service, a job, a task or a volume
+    #[arg(value_name = "NAME")]
+    pub(crate) name: DataName,
+    /// A prefix of the backup's id [default: the newest]
+    #[arg(value_name = "ID")]
+    pub(crate) backup: Option<String>,
+    /// Restore on this node [default: the volumes' node, or else the one you are connected to]
+    #[arg(long, value_name = "NODE")]
+    pub(crate) on: Option<String>,
+    /// Discard the current data in the volumes
+    #[arg(long)]
+    pub(crate) replace: bool,
+    /// Restore into the volumes of another job or stack
+    #[arg(long, value_name = "JOB|STACK")]
+    pub(crate) into: Option<Target>,
+    /// Fetch into this local directory; - writes a single file or the dump to standard output
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["on", "replace", "into"])]
+    pub(crate) to: Option<PathBuf>,
+    /// What to fetch: a path in the container, or VOLUME/PATH [default: the dump]
+    #[arg(long, value_name = "PATH", requires = "to", conflicts_with_all = ["on", "replace", "into"])]
+    pub(crate) path: Option<String>,
 }
 
 /// Show or set the store for backups and scheduled snapshots

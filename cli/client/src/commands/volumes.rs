@@ -1,7 +1,10 @@
 //! `covey volume`.
 
+mod backups;
+mod fetch;
 mod progress;
 pub(crate) mod removal;
+mod selection;
 
 use api::{
     Secret,
@@ -15,7 +18,7 @@ use crate::{
     args::{
         Volume,
         values::names::{TaskName, VolumeName},
-        volumes::Store,
+        volumes::{Restore, Store},
     },
     failure::Failure,
     output,
@@ -24,18 +27,12 @@ use crate::{
 
 pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failure> {
     match args {
-        Volume::Backup { task } => {
-            let task = super::jobs::project::task_with_volumes(task, session).await?;
-            session.show(calls::BackUpVolumes { job: task.job, index: task.index }, output::backed_up).await
+        Volume::Backup { name } => backups::back_up(&name, session).await,
+        Volume::Backups { name } => backups::list(&name, session).await,
+        Volume::Restore(Restore { name, backup, path, to: Some(to), .. }) => {
+            fetch::fetch(&name, backup.as_deref(), &path.unwrap_or_default(), &to, session).await
         }
-        Volume::Backups { task } => {
-            let task = super::jobs::project::task_with_volumes(task, session).await?;
-            session.show(calls::ListBackups { job: task.job, index: task.index }, output::backups).await
-        }
-        Volume::Restore { task, backup, on, replace } => {
-            let call = calls::RestoreVolumes { job: task.job, index: task.index, backup, on, replace };
-            session.show(call, output::volumes_restored).await
-        }
+        Volume::Restore(args) => backups::restore(args, session).await,
         Volume::Move { task, to } => progress::move_volumes(task, to, session).await,
         Volume::Verify { task, repair } => progress::verify(task, repair, session).await,
         Volume::Promote { task, on, accept_loss } => {
@@ -45,7 +42,11 @@ pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failur
         Volume::Shell { task, command } => {
             Box::pin(super::jobs::once::shell::shell(&task, command, session)).await
         }
-        Volume::Files { volume, path } => {
+        Volume::Files { volume, path, backup: Some(id) } => {
+            fetch::list(&volume, id.as_deref(), &path.unwrap_or_default(), session).await
+        }
+        Volume::Files { volume, path, backup: None } => {
+            let volume: VolumeName = volume.to_string().parse().map_err(Failure::Arguments)?;
             let request = FilesRequest::List { volume: name_of(&volume)?, path: path.unwrap_or_default() };
             let call = calls::AccessFiles { job: volume.task.job, index: volume.task.index, request };
             session.show(call, output::volume_files).await
@@ -112,9 +113,10 @@ pub(super) fn describe(args: &Volume) -> String {
         Volume::Prune { .. } => "delete unused volumes".into(),
         Volume::StartEmpty { task } => format!("start {task} with empty volumes"),
         Volume::Rename { from, to } => format!("rename the volumes of {from} to {to}"),
-        Volume::Backup { task } => format!("back up {task}"),
-        Volume::Backups { task } => format!("list the backups of {task}"),
-        Volume::Restore { task, .. } => format!("restore the volumes of {task}"),
+        Volume::Backup { name } => format!("back up {name}"),
+        Volume::Backups { name } => format!("list the backups of {name}"),
+        Volume::Restore(Restore { name, to: Some(_), .. }) => format!("fetch from a backup of {name}"),
+        Volume::Restore(args) => format!("restore the volumes of {}", args.name),
         Volume::Move { task, to } => format!("move {task} to {to}"),
         Volume::Verify { task, .. } => format!("verify the volumes of {task}"),
         Volume::Promote { task, .. } => format!("promote a copy of {task}"),

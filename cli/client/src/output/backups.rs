@@ -7,6 +7,7 @@ use std::{
 
 use api::documents::{
     List,
+    attach::Copied,
     backups::{Backup, Store, VolumesCopied},
     images::Image,
 };
@@ -35,9 +36,11 @@ fn time(backup: &Backup) -> String {
 }
 
 pub(crate) fn backups(list: &List<Backup>) -> String {
+    let has_releases = list.items.iter().any(|backup| backup.release.is_some());
     let table = Table::new(&list.items)
         .column("ID", short)
         .column("TIME", time)
+        .column_if(has_releases, ">RELEASE", |it| optional(it.release))
         .column("NODE", |it| text(&it.node))
         .column("ORIGIN", |it| text(&it.origin))
         .column(">SIZE", |it| bytes(it.bytes))
@@ -83,6 +86,11 @@ pub(crate) fn backed_up(done: &VolumesCopied) -> String {
 pub(crate) fn volumes_restored(done: &VolumesCopied) -> String {
     let VolumesCopied { node, backup, .. } = done;
     copied(done, "restored", format!("on {}, as of {} ({})", text(node), time(backup), short(backup)))
+}
+
+pub(crate) fn fetched(place: &str, backup: &Backup, copied: &Copied) -> String {
+    let amount = super::copied(copied);
+    paragraph(&format!("fetched {} ({amount}), as of {} ({})", text(place), time(backup), short(backup)))
 }
 
 pub(crate) fn volumes_moved(done: &VolumesCopied) -> String {

@@ -123,6 +123,8 @@ fn a_new_user_with_an_old_name_gets_neither_its_backups_nor_its_events_nor_its_l
 
     refused(&new, "volume restore db/0 --replace", "no backup of ann/db/0");
     refused(&new, &format!("volume restore db/0 {id} --replace"), "no backup of ann/db/0");
+    refused(&new, &format!("volume restore db/0 {id} --path data --to -"), "has no backup");
+    refused(&new, "volume files db/0 --backup", "has no backup");
     assert_eq!(sees_start(&new), [false, false]);
     refused(&new, "logs --previous db/0", "no earlier run");
     assert!(as_root(&node, "logs --previous ann/db/0").contains("hello"));

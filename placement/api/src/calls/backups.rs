@@ -11,11 +11,14 @@ use crate::{
     access::{Audited, Need, Verb},
     backups::{DataSource, NewStore},
     bounds::{
-        Bounded, Checked, MAX_HASH, MAX_JOBS, MAX_NAME, MAX_PASSWORD, MAX_URL, MAX_USER, items, job_document,
+        Bounded, Checked, MAX_HASH, MAX_JOBS, MAX_NAME, MAX_PASSWORD, MAX_PATH, MAX_URL, MAX_USER, items,
+        job_document,
     },
     documents::{
         List,
-        backups::{Backup, PartRestored, SnapshotPart, Store, VolumesCopied},
+        attach::CopyStarted,
+        backups::{Backup, PartRestored, RestoreChecked, SnapshotPart, Store, VolumesCopied},
+        volumes::VolumeFiles,
     },
 };
 
@@ -34,6 +37,48 @@ calls! {
         route: Direct,
         verb: Verb::new("volume backups", Need::Read, Audited::IfDenied),
         action: |call, action| action.on(&call.job, Some(call.index)),
+    }
+
+    /// Lists a directory in a backup, largest entries first.
+    pub struct ListBackupFiles {
+        job: JobName,
+        index: u32,
+        /// The full id of the backup.
+        backup: String [MAX_HASH],
+        /// `VOLUME/PATH`. If it is empty, the volumes are listed.
+        #[serde(default)]
+        path: String [MAX_PATH],
+    } -> VolumeFiles {
+        route: Direct,
+        verb: FetchBackup::VERB,
+        action: |call, action| action.entering(&call.job, call.index).with("list").with(&call.backup).with(&call.path),
+    }
+
+    /// Streams a file or a directory of a backup. The parts of `gossip::parts` follow the only item.
+    pub struct FetchBackup {
+        job: JobName,
+        index: u32,
+        /// The full id of the backup.
+        backup: String [MAX_HASH],
+        /// `VOLUME/PATH`, or `dump` in a dump.
+        path: String [MAX_PATH],
+        /// Sends a tar archive instead of the content of a single file.
+        as_archive: bool,
+    } -> CopyStarted {
+        route: Stream<CopyStarted>,
+        verb: Verb::new("volume restore (read)", Need::Change, Audited::AtStart),
+        action: |call, action| action.entering(&call.job, call.index).with(&call.backup).with(&call.path),
+    }
+
+    /// Fails if a restore could not replace the volumes of a task now. It changes nothing.
+    pub struct CheckRestore {
+        job: JobName,
+        index: u32,
+        replace: bool,
+    } -> RestoreChecked {
+        route: Direct,
+        verb: FetchBackup::VERB,
+        action: |call, action| action.entering(&call.job, call.index).with("check"),
     }
 
     /// Backs up the volumes of a task.

@@ -23,6 +23,8 @@ pub struct Backup {
     pub id: String,
     /// The point in time that the backup captures (RFC 3339).
     pub time: String,
+    /// The release that the job's stack was on. Null if the job belongs to no stack.
+    pub release: Option<u64>,
     /// The name of the node that made the backup.
     pub node: String,
     /// Identifies the volumes that were backed up. It changes when they are replaced, for example by empty
@@ -60,6 +62,14 @@ pub struct VolumesCopied {
     pub stopped_ms: Option<u64>,
     /// A description of anything that was left undone.
     pub warning: Option<String>,
+}
+
+/// Confirms that a restore could replace the volumes of a task now.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RestoreChecked {
+    /// The name of the node whose volumes would be replaced. Null if there are none.
+    pub node: Option<String>,
 }
 
 /// The number of jobs affected by one step of `covey cell snapshot restore`.

@@ -218,6 +218,11 @@ fn check_namesakes(key: &str, definition: &Node, project: &Project<'_>) -> Resul
     Ok(())
 }
 
+/// Returns covey's names for a Compose volume that has `text` as its key, and for one that has it as its `name`.
+pub fn volume_names(text: &str) -> [String; 2] {
+    [volume_name(text), distinct_volume_name(text)]
+}
+
 /// Converts `text` to a valid covey volume name. A long name is truncated at the front.
 pub(super) fn volume_name(text: &str) -> String {
     let name = label(text);

@@ -9,6 +9,7 @@ use backup::{Allowance, FIRST_REPOSITORY, Outcome, Restore, Save, Store, Work};
 use host::clock;
 use model::{
     error::{ErrorCode, Refusal},
+    job::backup::DEFAULT_MAX_PAUSE_MS,
     volume::VolumeKey,
 };
 use oci::container::delete_tree;
@@ -119,13 +120,12 @@ impl LocalStep {
             stage_bytes: Some(bytes),
         });
         let record = backups.cell.state().jobs.get(&source.job).cloned();
-        let policy = record.and_then(|record| record.job().ok()).map(|job| job.backup.clone());
         let save = Save {
             source: backups.volumes.index_dir(&source.job, source.index),
             stage: stage.into(),
             host: backups.cell.own_name(),
             origin: "live".into(),
-            max_pause_ms: policy.unwrap_or_default().max_pause_ms,
+            max_pause_ms: record.map_or(DEFAULT_MAX_PAUSE_MS, |record| record.max_pause_ms()),
             allowance,
             time_offset_ms: clock::kernel_offset_ms(),
             ..Save::default()

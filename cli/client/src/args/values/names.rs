@@ -30,6 +30,41 @@ pub(crate) struct VolumeName {
     pub(crate) name: Option<String>,
 }
 
+/// A stack, a service, a job, a task, `JOB/INDEX/NAME`, or the name of a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DataName {
+    pub(crate) target: Target,
+    /// The last part of `JOB/INDEX/NAME`.
+    pub(crate) volume: Option<String>,
+}
+
+impl FromStr for DataName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if let Ok(VolumeName { task, name }) = text.parse::<VolumeName>() {
+            return Ok(DataName { target: Target { job: task.job, index: Some(task.index) }, volume: name });
+        }
+        // Compose allows more characters in the names of services and volumes.
+        let is_word =
+            !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+        let target = match is_word {
+            true => Target { job: JobName { owner: None, name: text.into() }, index: None },
+            false => text.parse()?,
+        };
+        Ok(DataName { target, volume: None })
+    }
+}
+
+impl fmt::Display for DataName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.volume {
+            Some(volume) => write!(f, "{}/{volume}", self.target),
+            None => write!(f, "{}", self.target),
+        }
+    }
+}
+
 /// Parses `NAME` or `OWNER/NAME`.
 pub(crate) fn parse_job(text: &str) -> Result<JobName, String> {
     let target: Target = text.parse()?;

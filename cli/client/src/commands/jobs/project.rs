@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, env, ffi::OsString, path::Path};
 
 use api::{JobName, calls, documents::job::JobSummary};
 use compose::{Outline, ServiceName};
-use model::{error::ErrorCode, job::stack::STACK_LABEL};
+use model::job::stack::STACK_LABEL;
 
 use super::run::default_file::{default_files, files_if_any, files_in};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
         },
         nouns::{Job, Report, Task},
         tasks::attach::CopyPath,
-        values::names::{Target, TaskName},
+        values::names::Target,
     },
     context::remembered_owner,
     failure::Failure,
@@ -55,7 +55,7 @@ pub(crate) fn choose(mut call: Call) -> Result<Vec<OsString>, Failure> {
 }
 
 /// Returns the project of this folder. A broken file must not keep the user from naming jobs.
-fn current() -> Result<Option<Outline>, Failure> {
+pub(crate) fn current() -> Result<Option<Outline>, Failure> {
     if let Some(chosen) = CHOSEN.get() {
         return outline(&chosen.files, &chosen.options).map(Some);
     }
@@ -150,45 +150,6 @@ pub(crate) fn prefer_service(targets: &mut Targets) {
     {
         let job = JobName { owner: remembered_owner(), name: service.job.clone() };
         *name = Name::Job(Target { job, index: None });
-    }
-}
-
-/// Returns the task that `target` means, which may also be the name of a volume, a service or a job.
-pub(crate) async fn task_with_volumes(target: Target, session: &Session) -> Result<TaskName, Failure> {
-    if let Some(index) = target.index {
-        return Ok(TaskName { job: target.job, index });
-    }
-    let JobName { owner, name } = target.job;
-    let owner = owner.or_else(remembered_owner);
-    let project = current()?;
-    let of_service = project.as_ref().and_then(|project| project.service(&name)).map(|service| &service.job);
-    let mut held = session.read(calls::ListVolumes {}).await?.items;
-    held.retain(|item| {
-        let volumes = &item.volumes;
-        let is_named =
-            volumes.job == name || Some(&volumes.job) == of_service || volumes.names.contains(&name);
-        is_named
-            && volumes.owner == owner.as_deref().unwrap_or(current_user())
-            && item.set_aside_from.is_none()
-    });
-    let stack = project.as_ref().map(|project| project.stack.clone());
-    if stack.is_some() && held.iter().any(|item| item.stack == stack) {
-        held.retain(|item| item.stack == stack);
-    }
-    let task = |job: String, index| TaskName { job: JobName { owner: owner.clone(), name: job }, index };
-    let mut tasks: Vec<TaskName> =
-        held.into_iter().map(|item| task(item.volumes.job, item.volumes.index)).collect();
-    tasks.sort_by_key(ToString::to_string);
-    tasks.dedup();
-    match tasks.as_slice() {
-        [task] => Ok(task.clone()),
-        [] => {
-            let message = format!("there is no volume {name}, and no job of that name has one");
-            Err(Failure::new(ErrorCode::NotFound, message, Some("`covey volume ls` lists the volumes")))
-        }
-        [first, ..] => {
-            Err(Failure::Arguments(format!("{name} matches several tasks; name one, such as {first}")))
-        }
     }
 }
 

@@ -11,7 +11,11 @@ use api::{
     calls,
     documents::attach::{Copied, CopyStarted},
 };
-use gossip::parts::{Part, Parts};
+use futures_util::future::OptionFuture;
+use gossip::{
+    client::StreamHalves,
+    parts::{Part, Parts},
+};
 use indicatif::ProgressBar;
 use model::error::Refusal;
 use oci_copy::{self as copy, CopyStats, Destination};
@@ -29,6 +33,7 @@ use crate::{
         values::names::{Target, TaskName},
     },
     commands::jobs::once::shell::with_path,
+    commands::signals::Signals,
     document,
     failure::Failure,
     os::{Signal, SignalKind, signal},
@@ -119,11 +124,18 @@ async fn download(
     to: Option<PathBuf>,
 ) -> Result<Value, Failure> {
     let task = TaskName { job: job.clone(), index };
-    let (first, (from, to_node)) = session.open_stream(calls::CopyOut { job, index, path, previous }).await?;
+    let (first, stream) = session.open_stream(calls::CopyOut { job, index, path, previous }).await?;
     let over = document::read::<CopyStarted>(&first)?.over;
     if over && !previous {
         say!("covey: {task} is not running on any reachable node: copying the files of its last run there");
     }
+    receive(stream, to).await
+}
+
+/// Unpacks the archive in a stream of parts at `to`, or passes the stream to standard output.
+pub(crate) async fn receive((from, to_node): StreamHalves, to: Option<PathBuf>) -> Result<Value, Failure> {
+    // Only files need a clean-up, and a blocked standard output must not delay a signal.
+    let mut signals = to.is_some().then(Signals::new).transpose()?;
     let (pieces, received) = mpsc::channel(4);
     let (done, unpacked) = oneshot::channel();
     let bar = output::bar(PROGRESS);
@@ -142,11 +154,10 @@ async fn download(
         let _ = done.send(copied);
     });
     let mut parts = Parts::new(from);
-    let mut interrupts = interrupts()?;
     let ended = loop {
         let part = tokio::select! {
             part = next_part(&mut parts) => part,
-            Some(()) = interrupts.recv() => break Err(interrupted()),
+            Some(_) = OptionFuture::from(signals.as_mut().map(Signals::next)) => break Err(interrupted()),
         };
         match part {
             // If unpacking has failed, `unpacked` has the error.

@@ -1,0 +1,248 @@
+//! `covey volume backup`, `backups` and `restore`.
+
+use api::{JobName, backups::DataSource, calls, documents::backups::Backup};
+use model::error::ErrorCode;
+use serde_json::{Value, json};
+
+use super::selection::{Holder, Inventory, Scope, Selection};
+use crate::{
+    args::{
+        values::names::{DataName, Target, TaskName},
+        volumes::Restore,
+    },
+    document,
+    failure::Failure,
+    output::{self, joined},
+    session::Session,
+};
+
+pub(super) async fn back_up(name: &DataName, session: &Session) -> Result<(), Failure> {
+    let selection = Selection::of(name, session).await?;
+    let call =
+        |holder: &Holder| calls::BackUpVolumes { job: holder.task.job.clone(), index: holder.task.index };
+    if let Some(holder) = selection.single() {
+        return session.show(call(holder), output::backed_up).await;
+    }
+    let mut items = Vec::new();
+    let mut failed = Vec::new();
+    // A task that has never started has no data.
+    for holder in selection.holders.iter().filter(|holder| holder.has_dump || !holder.volumes.is_empty()) {
+        match session.ask(call(holder)).await {
+            Ok(done) => {
+                session.out.print_unless_json(&output::backed_up(&document::read(&done)?))?;
+                items.push(done);
+            }
+            Err(why) => {
+                items.push(report(&holder.task, "back up", &why));
+                failed.push(&holder.task);
+            }
+        }
+    }
+    if items.is_empty() {
+        return Err(Failure::new(ErrorCode::NotFound, "none of its volumes has been created yet", None));
+    }
+    session.out.print_items(&items, false)?;
+    sum_up(&failed, "not backed up")
+}
+
+/// Prints the failure of one task among several, and returns its item for `--json`.
+fn report(task: &TaskName, verb: &str, why: &Failure) -> Value {
+    say!("{}", why.explain(&format!("{verb} {task}")));
+    let owner = task.job.owner.as_deref().unwrap_or(output::current_user());
+    json!({"owner": owner, "job": task.job.name, "index": task.index, "error": why.refusal()})
+}
+
+fn sum_up(failed: &[&TaskName], what: &str) -> Result<(), Failure> {
+    match failed {
+        [] => Ok(()),
+        _ => Err(Failure::Reported {
+            code: ErrorCode::Failed,
+            message: format!("{what}: {}", joined(failed, ", ")),
+        }),
+    }
+}
+
+fn list_call(holder: &Holder) -> calls::ListBackups {
+    calls::ListBackups { job: holder.task.job.clone(), index: holder.task.index }
+}
+
+pub(super) async fn list(name: &DataName, session: &Session) -> Result<(), Failure> {
+    let selection = Selection::of(name, session).await?;
+    if let Some(holder) = selection.single() {
+        return session.show(list_call(holder), output::backups).await;
+    }
+    let mut items = Vec::new();
+    for holder in &selection.holders {
+        let list = session.read(list_call(holder)).await?;
+        let table = output::backups(&list);
+        let gap = if holder.task == selection.holders[0].task { "" } else { "\n" };
+        session.out.print_unless_json(&format!("{gap}{}:\n{table}", holder.task))?;
+        for backup in list.items {
+            let mut item = json!(backup);
+            item["job"] = json!(holder.task.job.name);
+            item["index"] = json!(holder.task.index);
+            items.push(item);
+        }
+    }
+    session.out.print_items(&items, false)
+}
+
+/// Returns the task's backup whose id begins with `id`. Without an id, returns the newest one that `fits`.
+pub(super) async fn find(
+    holder: &Holder,
+    id: Option<&str>,
+    fits: impl Fn(&Backup) -> bool,
+    session: &Session,
+) -> Result<Option<Backup>, Failure> {
+    let mut found = session.read(list_call(holder)).await?.items;
+    found.retain(|backup| id.map_or_else(|| fits(backup), |id| backup.id.starts_with(id)));
+    if let (Some(id), 2..) = (id, found.len()) {
+        return Err(Failure::Arguments(format!("the ids of several backups begin with {id:?}")));
+    }
+    Ok(found.into_iter().next())
+}
+
+/// Refuses a backup whose restore would not do what the user has asked for.
+fn check_backup(holder: &Holder, backup: Option<Backup>) -> Result<Backup, Failure> {
+    let task = &holder.task;
+    let Some(backup) = backup else {
+        let message = format!("the store has no backup of the volumes of {task} that matches");
+        let hint = format!("`covey volume backups {task}` lists its backups");
+        return Err(Failure::new(ErrorCode::NotFound, message, Some(&hint)));
+    };
+    if backup.is_dump {
+        let message = format!("the backup {:.8} is a dump, which cannot replace a volume", backup.id);
+        let hint =
+            format!("`covey volume restore {task} --to DIR` fetches it; restore the other tasks by name");
+        return Err(Failure::new(ErrorCode::Invalid, message, Some(&hint)));
+    }
+    let Some(named) = &holder.named else { return Ok(backup) };
+    if let Some(missing) = named.iter().find(|name| !backup.names.contains(name)) {
+        return Err(Failure::Arguments(format!("the backup {:.8} has no volume {missing}", backup.id)));
+    }
+    let mut others = holder.volumes.clone();
+    others.extend(backup.names.iter().cloned());
+    others.retain(|name| !named.contains(name));
+    if others.is_empty() {
+        return Ok(backup);
+    }
+    let message = format!("a restore replaces all volumes of {task}, including {}", joined(&others, ", "));
+    let hint = format!("name {task} to restore them all, or fetch the files that you need with --to DIR");
+    Err(Failure::new(ErrorCode::Invalid, message, Some(&hint)))
+}
+
+/// Returns the tasks that `--into` names, one for each of the selected tasks.
+async fn destinations(
+    selection: &Selection,
+    into: &Target,
+    session: &Session,
+) -> Result<Vec<TaskName>, Failure> {
+    let inventory = Inventory::load(into, session).await?;
+    let scope = inventory.scope(into)?;
+    let mut tasks: Vec<TaskName> = Vec::new();
+    for Holder { task, .. } in &selection.holders {
+        let source = &task.job.name;
+        let name = match &scope {
+            Scope::Job(job) => job.clone(),
+            Scope::Volume { .. } => return Err(Failure::Arguments("--into takes a job or a stack".into())),
+            Scope::Stack(stack) => {
+                let service =
+                    selection.inventory.stack_of(source).and_then(|own| source.strip_prefix(own.as_str()));
+                let name = format!("{stack}{}", service.unwrap_or_default());
+                if service.is_none() || inventory.stack_of(&name) != Some(stack) {
+                    return Err(Failure::Arguments(format!("{stack} has no service that matches {source}")));
+                }
+                name
+            }
+        };
+        let job = JobName { owner: inventory.owner.clone(), name };
+        let task = TaskName { job, index: into.index.unwrap_or(task.index) };
+        if tasks.contains(&task) {
+            return Err(Failure::Arguments(format!("several tasks would be restored into {task}; name one")));
+        }
+        tasks.push(task);
+    }
+    Ok(tasks)
+}
+
+pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
+    let Restore { name, backup: id, on, replace, into, .. } = args;
+    let selection = Selection::of(&name, session).await?;
+    let call = |source: &TaskName, task: &TaskName, backup: Option<String>| calls::RestoreVolumes {
+        job: task.job.clone(),
+        index: task.index,
+        from: (source != task).then(|| DataSource {
+            job: source.job.clone(),
+            index: source.index,
+            live: false,
+        }),
+        backup,
+        on: on.clone(),
+        replace,
+    };
+    // The volumes of a task are not replaced by a backup that is older than its newest dump, unless that is named.
+    let fits = |backup: &Backup| into.is_none() || !backup.is_dump;
+    let tasks = match &into {
+        Some(into) => destinations(&selection, into, session).await?,
+        None => selection.holders.iter().map(|holder| holder.task.clone()).collect(),
+    };
+    if let Some(holder) = selection.single() {
+        let mut id = id;
+        if holder.named.is_some() {
+            let backup = find(holder, id.as_deref(), fits, session).await?;
+            id = Some(check_backup(holder, backup)?.id);
+        }
+        if into.is_some() {
+            // An agent of 2.0.0 refuses this call. It would ignore `from`, and restore the target's own backup.
+            session
+                .ask(calls::CheckRestore { job: tasks[0].job.clone(), index: tasks[0].index, replace })
+                .await?;
+        }
+        return session.show(call(&holder.task, &tasks[0], id), output::volumes_restored).await;
+    }
+    if id.is_some() && tasks.len() > 1 {
+        let message = format!("a backup belongs to one task; name it, as in {}", selection.holders[0].task);
+        return Err(Failure::Arguments(message));
+    }
+    let mut planned = Vec::new();
+    let mut items = Vec::new();
+    let mut failed = Vec::new();
+    for (holder, task) in selection.holders.iter().zip(&tasks) {
+        let check = async {
+            let backup = find(holder, id.as_deref(), fits, session).await?;
+            let backup = check_backup(holder, backup)?;
+            session.ask(calls::CheckRestore { job: task.job.clone(), index: task.index, replace }).await?;
+            Ok::<Backup, Failure>(backup)
+        };
+        match check.await {
+            Ok(backup) => planned.push(call(&holder.task, task, Some(backup.id))),
+            Err(why) => {
+                items.push(report(task, "restore", &why));
+                failed.push(task);
+            }
+        }
+    }
+    if !failed.is_empty() {
+        session.out.print_items(&items, false)?;
+        return sum_up(&failed, "nothing was restored, because of");
+    }
+    for (call, task) in planned.into_iter().zip(&tasks) {
+        // After a failure, the remaining tasks keep their data.
+        if !failed.is_empty() {
+            failed.push(task);
+            continue;
+        }
+        match session.ask(call).await {
+            Ok(done) => {
+                session.out.print_unless_json(&output::volumes_restored(&document::read(&done)?))?;
+                items.push(done);
+            }
+            Err(why) => {
+                items.push(report(task, "restore", &why));
+                failed.push(task);
+            }
+        }
+    }
+    session.out.print_items(&items, false)?;
+    sum_up(&failed, "not restored")
+}
