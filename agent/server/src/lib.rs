@@ -5,17 +5,18 @@
 //!
 //! 1. [`listeners`] accept connections, and [`dispatch`] passes each call to its handler. Only this layer sees the
 //!    whole [`Server`].
-//! 2. Each feature implements the handlers of its calls: `jobs`, `stacks`, `tasks`, `nodes`, `cell`, `access`, `observe`,
+//! 2. Each feature implements the handlers of its calls: `jobs`, `stacks`, `copies`, `tasks`, `nodes`, `cell`, `access`, `observe`,
 //!    `explain`, `alerts` and `storage`. A handler receives the request's context, which has
 //!    the handles of [`Common`], and the one component that it names as its `State`.
 //! 3. [`request`] has what all features share, including authorization and the handler traits.
 //!
-//! Apart from its listeners, this crate runs no background loops; those are in [`agent_control`]. It does not
+//! Apart from its listeners and the removal of copies, this crate runs no background loops; those are in [`agent_control`]. It does not
 //! know how the agent starts or exits, or what a user typed.
 
 mod access;
 mod alerts;
 mod cell;
+mod copies;
 pub mod dispatch;
 pub mod explain;
 pub mod https;

@@ -6,6 +6,7 @@ use host::supervision::Supervisor;
 use tokio::{net::UnixListener, task::AbortHandle};
 
 use crate::{
+    copies::removal,
     dispatch::state::Server,
     https::Port,
     listeners::{http, socket, task_socket},
@@ -21,6 +22,9 @@ pub fn start(
     if let Some(port) = https_port {
         supervisor.spawn("https", http::serve_https(port, server.clone()));
     }
+    let shared = server.clone();
+    supervisor
+        .spawn("removal of copies", async move { removal::run(&shared.common, &shared.local_volumes).await });
     supervisor.spawn("sockets of tasks", task_socket::serve_tasks(server.clone()));
     supervisor.spawn("requests", socket::serve(listener, server)).abort_handle()
 }

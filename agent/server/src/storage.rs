@@ -23,12 +23,13 @@ impl UserCalls for Common {
     }
 }
 
-async fn submit(common: &Common, by: &Principal, call: impl ChangeHandler) -> Result<(), Refusal> {
+/// Makes a change on behalf of a user, as a request of its own.
+pub(crate) async fn submit(common: &Common, by: &Principal, call: impl ChangeHandler) -> Result<(), Refusal> {
     change::submit(on_behalf(common, by, call.clone().into())?, call).await.map(drop)
 }
 
-/// Creates a request on behalf of the user who started the move.
-fn on_behalf<'a>(common: &'a Common, by: &Principal, call: Call) -> Result<Context<'a>, Refusal> {
+/// Creates a request on behalf of a user.
+pub(crate) fn on_behalf<'a>(common: &'a Common, by: &Principal, call: Call) -> Result<Context<'a>, Refusal> {
     let unique = format!("{} {} {call:?}", common.cell.me(), clock::now().wall_ms);
     let id = RequestId(api::hex(&digest(&SHA256, unique.as_bytes()).as_ref()[..16]));
     let request = Request { protocol: PROTOCOL.into(), principal: Some(by.clone()), id, call };

@@ -70,6 +70,10 @@ const CALLS: &str = r#"
 {"sources": {"list_variables": {"stack": {"owner": "ann", "name": "none"}}}}
 {"sources": {"change_stack": {"stack": {"owner": "ann", "name": "none"}, "set": {"PW": "s3cret"}}}}
 {"sources": {"roll_back_stack": {"stack": {"owner": "ann", "name": "none"}}}}
+{"copies": {"copy_stack": {"stack": {"owner": "ann", "name": "copy"}, "from": {"owner": "ann", "name": "none"}}}}
+{"copies": {"begin_copy": {"stack": {"owner": "ann", "name": "copy"}, "from": {"owner": "ann", "name": "none"}}}}
+{"copies": {"renew_copy": {"stack": {"owner": "ann", "name": "none"}}}}
+{"copies": {"remove_copy": {"stack": {"owner": "ann", "name": "none"}}}}
 {"alerts": {"list_alerts": {}}}
 {"observe": {"show_metrics": {JOB, "index": 0}}}
 {"observe": {"show_traffic": {JOB}}}
@@ -318,13 +322,14 @@ const ENTER_DIRECTLY: &str =
 /// Calls that propose a command, for which the ledger checks the job's rights.
 const ENTER_BY_COMMAND: &str =
     "RunAll Stop Restart Scale UnpinCount DeleteJob Trigger ControlUpdate SetSecret RemoveSecret
-    ForgetVolumes StartEmpty RenameVolumes Start StartAll SetMirrorTarget PromoteCopy ChangeStack RollBackStack";
+    ForgetVolumes StartEmpty RenameVolumes Start StartAll SetMirrorTarget PromoteCopy ChangeStack RollBackStack
+    BeginCopy RenewCopy RemoveCopy";
 /// Calls that are no way into a job. An image name is private to its user, and a job keeps the digest that it was
-/// submitted with.
+/// submitted with. `CopyStack` enters its original through `BeginCopy`.
 const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
-    ShowStack ListReleases ShowSource ListVariables
+    ShowStack ListReleases ShowSource ListVariables CopyStack
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
     ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains
     ShowPropagation ShowTraffic ReadAccessLog ShowMirror";

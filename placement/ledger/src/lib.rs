@@ -24,6 +24,7 @@ mod rejection;
 mod requests;
 mod role;
 mod sealed;
+mod stack_copy;
 pub mod stacks;
 mod volumes;
 mod wording;
@@ -51,7 +52,7 @@ use crate::{
     answer::{UNCHANGED, store},
     context::Context,
     level::{TEST_LABEL, TEST_LEVEL},
-    stacks::{ReleaseStep, Stack, StackKey},
+    stacks::{CopyStep, ReleaseStep, Stack, StackKey},
 };
 
 pub use crate::{
@@ -500,6 +501,11 @@ pub enum Command {
         release: u64,
         step: ReleaseStep,
     },
+    /// Begins, renews or removes a copy of a stack.
+    Copy {
+        stack: StackKey,
+        step: CopyStep,
+    },
     /// The placer starts scheduled runs, or fails batch jobs.
     StepTimed {
         steps: Vec<TimedStep>,
@@ -623,6 +629,7 @@ impl Command {
         match self {
             Command::Label { labels, .. } if labels.contains_key(TEST_LABEL) => TEST_LEVEL,
             Command::Clock(_)
+            | Command::Copy { .. }
             | Command::StepRelease { .. }
             | Command::StepUpdate { step: UpdateStep::Ready, .. } => level::LEVEL_2_1,
             Command::Mirror(step) => step.change.level(),
@@ -645,6 +652,9 @@ impl Command {
     pub(crate) fn right(&self) -> Right<'_> {
         match self {
             Command::Submit(_) => Right::SubmitJobs,
+            Command::Copy { stack, step: CopyStep::Begin(_) | CopyStep::Renew { .. } | CopyStep::End } => {
+                Right::EndJob(stack)
+            }
             Command::ControlUpdate { job, verb: UpdateVerb::Rollback { .. } } => {
                 Right::ChangeJobs(Vec::from([job]))
             }
@@ -685,6 +695,9 @@ impl Command {
     pub(crate) fn sealed(&self) -> Vec<&Sealed> {
         match self {
             Command::SetSecret { sealed, .. } => [sealed].into(),
+            Command::Copy { step: CopyStep::Begin(new), .. } => {
+                new.variables.iter().map(|it| &it.sealed).collect()
+            }
             Command::Submit(new) => {
                 new.release.iter().flat_map(|release| &release.secrets).map(|new| &new.sealed).collect()
             }
@@ -757,6 +770,7 @@ impl Ledger {
                 Ok(self.step_update(at, *uid, *update, *seq, step))
             }
             Command::StepRelease { stack, release, step } => Ok(self.step_release(at, stack, *release, step)),
+            Command::Copy { stack, step } => self.step_copy(at, stack, step),
             Command::Resize { jobs } => Ok(self.resize(jobs)),
             Command::StepTimed { .. } if self.freeze.is_some() => Ok(UNCHANGED),
             Command::StepTimed { steps } => Ok(self.step_timed(at, steps)),

@@ -5,6 +5,7 @@
 //! and `progress` takes a release to its end, or back to the last release that was done.
 
 mod begin;
+mod copies;
 mod edits;
 mod progress;
 mod restore;
@@ -24,6 +25,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    copies::name_in_copy,
     progress::{ReleaseStep, dependencies},
     restore::StackPiece,
 };
@@ -33,6 +35,7 @@ use crate::{
 pub use crate::{
     jobs::update::Failure,
     new_release::{Edit, NewRelease, NewSecret, NodeFolder, ReleaseKind, Source},
+    stack_copy::{COPY_LEASE_MS, CopyState, CopyStep, NewCopy, StackCopy},
 };
 
 /// Stacks are named like jobs: by an owner and a name.
@@ -55,6 +58,9 @@ pub struct Stack {
     definitions: BTreeMap<String, Definition>,
     /// The sources that the releases refer to, by their hashes.
     sources: BTreeMap<String, Source>,
+    /// Set if the stack is a copy of another one. All its jobs are then confined.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy: Option<StackCopy>,
     /// The folder in which the stack ran when it was last removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_folder: Option<NodeFolder>,
@@ -245,7 +251,8 @@ impl Stack {
         let sources: usize = self.sources.values().map(|source| source.json.len()).sum();
         let folder = self.left_folder.as_ref().map_or(0, |folder| RECORD_BYTES + folder.path.len() as u64);
         let ignored: u64 = self.left_ignored.iter().map(|key| RECORD_BYTES + key.len() as u64).sum();
-        releases + folder + ignored + (definitions + sources) as u64
+        let claimed = self.copy.as_ref().map_or(0, |copy| RELEASED_JOB_BYTES * copy.jobs.len() as u64);
+        releases + folder + ignored + claimed + (definitions + sources) as u64
     }
 
     /// Adds a release, and forgets the oldest ones. The last release that was done always stays.
@@ -399,24 +406,31 @@ impl Ledger {
         for (key, stack) in &self.stacks.clone() {
             let latest = stack.latest().into_iter().flat_map(|release| release.jobs.keys());
             let mut known_jobs = latest.map(|name| key.sibling(name));
+            // A copy must stay confined until its first release, and only the placer ends its removal.
+            let keeps_copy = stack.copy.as_ref().is_some_and(|copy| {
+                copy.state != CopyState::Permanent || !copy.has_had_jobs || self.has_jobs_of(key, copy)
+            });
             if stack.is_cleared
+                || keeps_copy
                 || known_jobs.any(|job| self.jobs.contains_key(&job))
                 || self.members(key).next().is_some()
             {
                 continue;
             }
             let mut volumes = self.volumes.iter().filter(|(volume, _)| volume.job.owner == key.owner);
-            let left_folder = stack.folder().cloned();
+            let left_folder = stack.folder().filter(|_| stack.copy.is_none()).cloned();
             let left_ignored = stack.ignored().clone();
-            let is_cleared =
-                left_folder.is_none() && !volumes.any(|(_, record)| record.stack.as_ref() == Some(&key.name));
+            let is_cleared = left_folder.is_none()
+                && !self.has_copied_volumes(key)
+                && !volumes.any(|(_, record)| record.stack.as_ref() == Some(&key.name));
             if is_cleared {
                 self.secrets.remove(&variables_secret(key));
             }
             if is_cleared && left_ignored.is_empty() {
                 self.stacks.remove(key);
             } else if is_cleared || !stack.releases.is_empty() {
-                let left = Stack { left_folder, left_ignored, is_cleared, ..Stack::default() };
+                let copy = stack.copy.clone().filter(|_| !is_cleared);
+                let left = Stack { copy, left_folder, left_ignored, is_cleared, ..Stack::default() };
                 self.stacks.insert(key.clone(), Arc::new(left));
             }
         }

@@ -488,6 +488,14 @@ impl Ledger {
         if from.job.owner != to.job.owner || !is_label(&to.job.name) {
             return Err(Refusal::invalid(format_args!("{to} is not a task of {}", from.job.owner)));
         }
+        // The removal of a copy must delete only what the copy has created.
+        if let Some(copy) = self.copy_with_job(&to.job)
+            && self.copy_with_job(&from.job).as_ref() != Some(&copy)
+        {
+            let message =
+                format!("{to} belongs to {copy}, which is a copy and cannot take over other volumes");
+            return Err(Refusal::conflict(message, "`covey volume restore --into` copies the data instead"));
+        }
         // The jobs of a Compose file are called STACK-SERVICE.
         let stack = record.stack.clone().filter(|stack| to.job.name.starts_with(&format!("{stack}-")));
         // Services that share the volumes of a stack find them again, as long as the volumes stay in the stack.

@@ -586,3 +586,22 @@ fn mirrors() {
     entries.iter().for_each(|command| world.entry(command.clone()));
     frozen("mirrors", &json!({"entries": entries, "volumes": world.ledger.volumes}));
 }
+
+#[test]
+fn entries_about_copies_of_stacks() {
+    use ledger::stacks::{CopyStep, NewCopy};
+    let new = NewCopy {
+        original: "prod".into(),
+        allow: vec!["outside".parse().unwrap()],
+        variables: Some(secret("shop.covey-variables", "YWdl")),
+        steps_until_ms: Some(1),
+    };
+    let steps = [
+        CopyStep::Begin(new),
+        CopyStep::Renew { keep: true },
+        CopyStep::End,
+        CopyStep::Expire,
+        CopyStep::Forget,
+    ];
+    frozen("copy_entries", &steps.map(|step| Command::Copy { stack: stack_key(), step }));
+}

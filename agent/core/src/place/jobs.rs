@@ -90,6 +90,7 @@ impl Active {
             urls: urls.unwrap_or_default(),
             cell_addresses: reachable.map(|job| cell_addresses(job)).unwrap_or_default(),
             stack: job.and_then(|job| job.labels.get(STACK_LABEL).cloned()),
+            copy_of: stack.and_then(|stack| stack.copy.as_ref()).map(|copy| copy.original.clone()),
             release: stack.and_then(|stack| stack.current()).map(|release| release.number),
             failed_release: stack.and_then(|stack| stack.failed_release()).map(|release| release.number),
             stopped: wanted.record.stopped_tasks().count() as u32,

@@ -16,6 +16,7 @@ use agent_node::{observe::metrics::task_metrics::Scraper, runner::Containers};
 use tokio::sync::{Notify, watch};
 
 use crate::{
+    copies::Copies,
     https::Site,
     nodes::Nodes,
     observe::{cell_history::Queries, metrics::Exporter, sql::Statements},
@@ -53,6 +54,7 @@ pub struct Server {
     pub(crate) https: Option<Site>,
     pub(crate) node: NodeHandle,
     pub(crate) containers: Arc<Containers>,
+    pub(crate) copies: Copies,
     pub(crate) images: Images,
     pub(crate) scraper: Arc<Scraper>,
     pub(crate) uploads: Uploads,
@@ -76,6 +78,12 @@ impl Server {
             intake: Intake::default(),
             admin_intake: Intake::default(),
             pace: Pace::default(),
+            copies: Copies {
+                common: common.clone(),
+                backups: control.backups.clone(),
+                examiner: control.examiner.clone(),
+                images: images.clone(),
+            },
             node: handles.node.clone(),
             uploads: Uploads::new(images.clone()),
             tasks: Tasks::new(handles, containers.clone()),
@@ -126,6 +134,7 @@ handler_states! {
     Arc<Containers> => containers,
     Audit => audit,
     Backups => control.backups,
+    Copies => copies,
     Directory => directory,
     Examiner => control.examiner,
     Images => images,

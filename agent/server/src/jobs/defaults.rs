@@ -2,6 +2,8 @@
 //!
 //! This runs on the placer. The ledger of the node that receives a call may lag, and only the placer knows all nodes' sizes.
 
+use std::collections::BTreeSet;
+
 use api::JobDocument;
 use ledger::Ledger;
 use model::{
@@ -12,6 +14,24 @@ use model::{
 };
 
 use crate::request::context::Context;
+
+/// Confines the documents whose stacks are copies. Returns a note for each setting that they lose.
+pub(super) fn confine_copies(ledger: &Ledger, owner: &str, documents: &mut [JobDocument]) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (key, _) in ledger.stacks_of(owner).filter(|(_, stack)| stack.copy.is_some()) {
+        let is_own =
+            |document: &JobDocument| StoredJob::new(document.json()).stack() == Some(key.name.as_str());
+        let own = documents.iter().filter(|document| is_own(document));
+        let names: BTreeSet<String> = own.map(|it| StoredJob::new(it.json()).name().to_owned()).collect();
+        for document in documents.iter_mut().filter(|document| is_own(document)) {
+            let mut json = document.json().clone();
+            let left_out = ledger.confine_job(owner, &mut json, &names);
+            notes.extend(left_out.iter().map(|it| format!("{}: a copy does not get {}", it.job, it.what)));
+            *document = json.into();
+        }
+    }
+    notes
+}
 
 /// Writes the default band into the documents that need it. Returns a note for the user, if there is one.
 pub(super) fn add_bands(

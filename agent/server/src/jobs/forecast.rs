@@ -249,6 +249,7 @@ impl Question {
     ) -> Result<Vec<Submission>, Refusal> {
         let owner = owner_of(&self.stamp, owner)?;
         let mut documents = documents.to_vec();
+        defaults::confine_copies(&cell.ledger, &owner, &mut documents);
         defaults::add_bands(&cell.ledger, &self.stamp.principal, &owner, &mut documents);
         documents.iter().map(|document| self.submission(cell, document, &owner)).collect()
     }

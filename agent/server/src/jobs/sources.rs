@@ -2,7 +2,7 @@
 //! contain a variable's value.
 
 mod history;
-mod release;
+pub(crate) mod release;
 pub(crate) mod seal;
 pub(crate) mod words;
 

@@ -127,7 +127,8 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
     alerts::check_within_budget(cx, rules).await?;
     let images = cx.forwarded.images.clone().unwrap_or_default();
     let mut completed: Vec<JobDocument> = jobs.iter().map(|job| job.document.clone()).collect();
-    let mut notes = defaults::limit_notes(cx, &completed).await;
+    let mut notes = defaults::confine_copies(&cx.ledger(), &owner, &mut completed);
+    notes.extend(defaults::limit_notes(cx, &completed).await);
     notes.extend(mirror_notes(cx, &owner, &completed).await);
     notes.extend(defaults::add_bands(&cx.ledger(), &cx.stamp.principal, &owner, &mut completed));
     notes.extend(defaults::quota_notes(&cx.ledger(), &owner, &completed));

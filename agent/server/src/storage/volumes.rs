@@ -2,7 +2,7 @@
 
 mod list;
 mod mirrors;
-mod removal;
+pub(crate) mod removal;
 
 use std::{collections::BTreeSet, time::Duration};
 

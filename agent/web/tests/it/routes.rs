@@ -8,8 +8,13 @@ use crate::support::{FULL, Site};
 
 /// Streams of bytes in both directions; and a key must not make or end other keys, or change which authority a node trusts. Only
 /// the machine's service manager announces a shutdown. An invitation needs a command that waits on the new machine.
+/// A copy of a stack needs a command that deploys to it.
 /// The last four are steps of commands: of `volume rm`, of `volume move`, of `drain`, and of `snapshot save` with a key.
-const WITHOUT_ROUTE: [&str; 17] = [
+const WITHOUT_ROUTE: [&str; 21] = [
+    "CopyStack",
+    "BeginCopy",
+    "RenewCopy",
+    "RemoveCopy",
     "Exec",
     "CopyIn",
     "CopyOut",

@@ -20,6 +20,7 @@ use super::{
 
 pub(crate) fn list(list: &List<StackSummary>) -> String {
     let has_ports = list.items.iter().any(|stack| !stack.published.is_empty());
+    let has_copies = list.items.iter().any(|stack| stack.copy_of.is_some());
     let table = Table::new(&list.items)
         .style(|stack| RowStyle::of_job(&stack.state))
         .column("NAME", |stack| full_name(&stack.owner, &stack.name, None))
@@ -28,6 +29,7 @@ pub(crate) fn list(list: &List<StackSummary>) -> String {
         .column(">JOBS", |stack| text(stack.jobs.len()))
         .column(">COUNT", |stack| text(stack.count))
         .column(">RUNNING", |stack| text(stack.running))
+        .column_if(has_copies, "COPY OF", |stack| text(stack.copy_of.as_deref().unwrap_or("-")))
         .column_if(has_ports, "PUBLISHED", |stack| joined(&stack.published, " "));
     let mut lines = table.render("no stacks; `covey run compose.yaml` creates one");
     for stack in &list.items {
@@ -65,6 +67,9 @@ pub(crate) fn details(stack: &Single<StackDetails>, now: SystemTime) -> String {
     lines += &format!("created {}{by}\n", age(&release.time, now));
     for (label, value) in [("message", &release.message), ("commit", &release.commit)] {
         lines.extend(value.as_ref().map(|value| paragraph(&format!("{label}: {}", printable(value)))));
+    }
+    if let Some(original) = stack.document.jobs.iter().find_map(|job| job.copy_of.as_ref()) {
+        lines += &paragraph(&format!("this stack is a confined copy of {}", text(original)));
     }
     for (job, keys) in &release.edited {
         lines += &paragraph(&format!("changed outside the file, in {}: {}", text(job), joined(keys, ", ")));

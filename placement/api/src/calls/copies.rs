@@ -43,6 +43,21 @@ calls! {
         },
     }
 
+    /// Records a temporary copy with the original's variables and secrets, as the first step of [`CopyStack`].
+    pub struct BeginCopy {
+        stack: JobName,
+        from: JobName,
+        #[serde(default)]
+        allow: Vec<String> [LABELS],
+        /// The original's steps that had succeeded by this time, in milliseconds since 1970, do not run again.
+        steps_until_ms: Option<u64>,
+    } -> CopyRenewed {
+        route: Change,
+        verb: RenewCopy::VERB,
+        action: |call, action| action.on_owned(&call.stack).with("from").with(&call.from),
+        uses_sealed_values: true,
+    }
+
     /// Postpones the removal of a temporary copy.
     pub struct RenewCopy {
         stack: JobName,

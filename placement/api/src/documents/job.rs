@@ -44,6 +44,9 @@ pub struct JobSummary {
     /// The stack that the job belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
+    /// If the job's stack is a copy, the name of its original.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<String>,
     /// The release that the job's stack is on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release: Option<u64>,

@@ -27,6 +27,9 @@ pub struct StackSummary {
     /// The published ports of the stack's jobs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub published: Vec<String>,
+    /// If the stack is a copy, the name of its original.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<String>,
     /// The release that the stack is on.
     pub release: Option<u64>,
     /// A release that has failed or was rolled back, unless a later one is done.
@@ -62,6 +65,7 @@ impl StackSummary {
             running: active().map(|job| job.running).sum(),
             jobs: jobs.iter().map(|job| job.name.clone()).collect(),
             published: jobs.iter().flat_map(|job| job.published.clone()).collect(),
+            copy_of: jobs.iter().find_map(|job| job.copy_of.clone()),
             release: jobs.iter().find_map(|job| job.release),
             failed_release: jobs.iter().find_map(|job| job.failed_release),
         }

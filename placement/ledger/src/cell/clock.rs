@@ -115,6 +115,11 @@ impl Ledger {
         for job in &jobs {
             self.job_mut(job).into_iter().for_each(|record| record.set_back(setback));
         }
+        for copy in self.stacks.values_mut().filter_map(|stack| Arc::make_mut(stack).copy.as_mut()) {
+            if let crate::stack_copy::CopyState::Temporary { until_ms } = &mut copy.state {
+                setback.deadline(until_ms);
+            }
+        }
         for release in self.stacks.values_mut().flat_map(|stack| &mut Arc::make_mut(stack).releases) {
             setback.past(&mut release.at_ms);
             release.ended_ms.iter_mut().for_each(|ended_ms| setback.past(ended_ms));

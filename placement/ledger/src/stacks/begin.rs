@@ -68,8 +68,10 @@ impl Ledger {
             return self.submit_all(at, new);
         }
         let before = self.clone();
-        let result = self.prepare_release(at, new).and_then(|secrets| {
+        let prepared = self.admit_to_copies(new).and_then(|()| self.prepare_release(at, new));
+        let result = prepared.and_then(|secrets| {
             let answer = self.submit_all(at, new)?;
+            self.skip_done_steps(new);
             for submission in &new.jobs {
                 self.inherit_node(at, &submission.job);
             }
@@ -145,7 +147,9 @@ impl Ledger {
 
     fn concerns_stack(&self, new: &Submissions) -> bool {
         let is_member = |(job, document): (&JobKey, &Value)| {
-            StoredJob::new(document).has_stack() || self.stack_of(job).is_some()
+            StoredJob::new(document).has_stack()
+                || self.stack_of(job).is_some()
+                || self.copy_with_job(job).is_some()
         };
         self.has_releases() && new.documents().into_iter().any(is_member)
     }

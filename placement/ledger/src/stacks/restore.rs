@@ -44,7 +44,7 @@ impl Stack {
         while releases.len() > 1 && memory_bytes(&json!(releases)) > MAX_RELEASES_BYTES {
             releases.remove(0);
         }
-        pieces.push(piece(Stack { releases, ..Stack::default() }, true));
+        pieces.push(piece(Stack { releases, copy: self.copy.clone(), ..Stack::default() }, true));
         pieces
     }
 }
@@ -58,6 +58,7 @@ impl Ledger {
         stack.definitions.extend(saved.definitions.clone());
         if *is_last {
             if !stack.has_history() && saved.has_history() {
+                stack.copy.clone_from(&saved.copy);
                 stack.releases = saved.releases.iter().map(|it| self.imported(at, key, saved, it)).collect();
             }
             self.record_restored_jobs(at, key, &mut stack, &saved.current().cloned().unwrap_or_default());

@@ -177,6 +177,7 @@ fn job_row(kind: Kind) -> JobSummary {
         release: None,
         failed_release: None,
         backup_problem: None,
+        copy_of: None,
         pending: 1,
         stopped: 0,
         pruned: false,

@@ -24,7 +24,7 @@ use jobtext::{
 };
 use ledger::{
     JobRecord, Ledger, Role,
-    stacks::{Release, ReleaseKind, ReleaseState, Source, Stack, StackKey},
+    stacks::{Release, ReleaseKind, ReleaseState, Source, Stack, StackKey, name_in_copy},
 };
 use model::{error::Refusal, ids::JobKey, image::Pinned};
 use serde_json::Value;
@@ -163,6 +163,85 @@ pub(super) async fn roll_back(
         }
     }
     draft.submit(documents).await
+}
+
+/// Checks that [`copy`] has a source to convert.
+pub(crate) fn check_can_copy(ledger: &Ledger, original: &StackKey) -> Result<(), Refusal> {
+    let source = ledger.stacks.get(original).and_then(|stack| stack.source(stack.current()?));
+    if source.map(decode).transpose()?.is_some_and(|recorded| !recorded.needs_client) {
+        return Ok(());
+    }
+    let message = format!("the cell cannot repeat the current release of {original} from its Compose files");
+    let hint = "this needs a whole stack from `covey up`, without $PWD or large mounts; \
+                `covey up --stack NAME --data-from STACK` works for any stack";
+    Err(Refusal::conflict(message, hint))
+}
+
+/// Makes the first release of a copy from the current release of its original, with the same images.
+pub(crate) async fn copy(
+    cx: Context<'_>,
+    images: &Images,
+    original: StackKey,
+    key: StackKey,
+) -> Result<Encoded<SubmittedAll>, Refusal> {
+    let rename = |job: &str| name_in_copy(job, &original.name, &key.name);
+    let mut draft = Draft::new(cx, images, original.clone(), |stack| stack.current())?;
+    draft.inputs.variables = draft.read_variables().await?.into_values();
+    draft.inputs.edits = draft.ledger.edits_since(&original, &draft.stack, &draft.base);
+    let mut source = draft.recorded()?;
+    source.project.clone_from(&key.name);
+    source.forget_seeds();
+    for edit in source.overrides.iter_mut().chain(&mut draft.inputs.edits) {
+        edit.job = rename(&edit.job);
+    }
+    let facts = facts_of_copy(volume_facts(&draft.cx, &draft.ledger, &original).await?, &original, &key);
+
+    // An image that is built may be named after its job.
+    let outline = convert(&source, &draft.inputs.variables, &facts).await?;
+    let mut builds = BTreeSet::new();
+    for job in &outline.jobs {
+        let Some(name) = draft.base.jobs.keys().find(|name| rename(name) == job.name) else {
+            draft.spared.insert(job.name.clone());
+            continue;
+        };
+        let definition = draft.stack.definition(&draft.base, name).filter(|_| job.build.is_some());
+        if let Some(digest) = definition.and_then(|it| it.images.get(&it.document.job().ok()?.task.image)) {
+            draft.digests.entry(job.image.clone()).or_insert_with(|| digest.clone());
+            builds.insert(job.image.clone());
+        }
+    }
+    let json = serde_json::to_string(&source).map_err(Refusal::failed)?.into();
+    draft.inputs.source = draft.inputs.source.take().map(|old| Source { json, builds, ..old });
+    draft.inputs.message = Some(format!("a copy of release {} of {}", draft.base.number, original.name));
+    draft.inputs.stack.clone_from(&key.name);
+    draft.inputs.read = Some(0);
+    draft.inputs.images_of = None;
+    draft.key = key.clone();
+
+    let converted = draft.convert(&source, facts).await?;
+    let documents = draft.complete(&converted).await?;
+    // Without its record, the stack would not be confined.
+    if draft.cx.ledger().stack_copy(&key).is_none() {
+        return Err(Refusal::conflict(format!("the copy {key} was removed"), "repeat the command"));
+    }
+    draft.submit(documents).await.map_err(|why| reword_refusal(why, &converted.jobs))
+}
+
+/// Gives a copy the volumes and the tasks of its original. Its volumes are filled already, so the tasks lose their seeds.
+fn facts_of_copy(mut facts: Facts, original: &StackKey, copy: &StackKey) -> Facts {
+    let rename = |job: &str| name_in_copy(job, &original.name, &copy.name);
+    facts.volumes.retain(|held| facts.deployed_tasks.contains_key(&held.job));
+    for held in &mut facts.volumes {
+        held.job = rename(&held.job);
+        held.stack = Some(copy.name.clone());
+    }
+    for (job, mut task) in std::mem::take(&mut facts.deployed_tasks) {
+        if let Some(volumes) = task.get_mut("volumes").and_then(Value::as_array_mut) {
+            volumes.retain(|it| it["path"].as_str().is_none_or(|path| !path.starts_with(compose::FILL)));
+        }
+        facts.deployed_tasks.insert(rename(&job), task);
+    }
+    facts
 }
 
 /// Returns what the converter needs to know about the stack's volumes and present tasks.
@@ -397,7 +476,11 @@ impl<'a> Draft<'a> {
 
     async fn submit(self, documents: Vec<JobDocument>) -> Result<Encoded<SubmittedAll>, Refusal> {
         let Draft { mut cx, ledger, key, inputs, digests, spared, mut notes, .. } = self;
-        let stack_origin = ledger.members(&key).find_map(|(_, record)| record.origin().cloned());
+        // The first release of a copy comes from the files of its original.
+        let original = ledger.stack_copy(&key).map(|copy| key.sibling(&copy.original));
+        let stack_origin = std::iter::once(&key)
+            .chain(&original)
+            .find_map(|stack| ledger.members(stack).find_map(|(_, record)| record.origin().cloned()));
         let mut jobs = Vec::new();
         for document in documents {
             let name = document.job()?.name.clone();
@@ -436,6 +519,6 @@ impl<'a> Draft<'a> {
     }
 }
 
-pub(super) fn full_name(key: &JobKey) -> JobName {
+pub(crate) fn full_name(key: &JobKey) -> JobName {
     JobName { owner: Some(key.owner.clone()), name: key.name.clone() }
 }

@@ -66,6 +66,24 @@ pub(crate) fn new_release(
     })
 }
 
+/// Encrypts the variables of the original's current release for its copy. Returns `None` if there are none.
+pub(crate) fn variables_for_copy(
+    cx: &Context<'_>,
+    original: &StackKey,
+    copy: &StackKey,
+) -> Result<Option<NewSecret>, Refusal> {
+    check_change(cx, copy)?;
+    let ledger = cx.ledger();
+    let stored = History::open(cx.identity, &ledger, original)?;
+    let variables = stored.in_effect(stored.set_of(ledger.stacks.get(original).and_then(|it| it.current())));
+    if variables.is_empty() {
+        return Ok(None);
+    }
+    let mut history = History::default();
+    history.add(variables, &BTreeSet::new());
+    seal(cx, variables_secret(copy), &history.encode()?).map(Some)
+}
+
 fn seal(cx: &Context<'_>, secret: JobKey, value: &[u8]) -> Result<NewSecret, Refusal> {
     let sealed = secrets::seal_if_changed(cx.cell, cx.identity, &secret, value)?;
     Ok(NewSecret { name: secret.name, sealed, bytes: value.len() as u64 })

@@ -1,0 +1,70 @@
+//! The record of a stack that is a copy, and its changes. `stacks` has the rules.
+
+use std::collections::BTreeSet;
+
+use model::{job::network::Destination, volume::VolumeKey};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::new_release::NewSecret;
+
+/// How long a temporary copy stays without a renewal.
+pub const COPY_LEASE_MS: u64 = 60_000;
+
+/// What the ledger remembers about a stack that is a copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StackCopy {
+    /// The name of the stack that was copied. It has the same owner.
+    pub original: String,
+    /// What the copy may reach besides its own jobs.
+    pub allow: Vec<Destination>,
+    pub state: CopyState,
+    /// The names of jobs that the copy has claimed. All jobs and volumes under these names are its own.
+    pub jobs: BTreeSet<String>,
+    /// Whether any job has been submitted to the copy.
+    pub has_had_jobs: bool,
+    /// The volumes that get the original's data.
+    pub filled: BTreeSet<VolumeKey>,
+    /// The steps that count as succeeded when they are first submitted.
+    pub done_steps: BTreeSet<String>,
+}
+
+/// How long a copy stays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyState {
+    /// The placer removes it at this time. Every copy begins like this, so that an interrupted one leaves nothing.
+    Temporary {
+        until_ms: u64,
+    },
+    Permanent,
+    /// Its jobs are deleted, and the placer is deleting its volumes.
+    Removing,
+}
+
+/// A change of a copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyStep {
+    /// Records a temporary copy, and gives it the original's secrets.
+    Begin(NewCopy),
+    /// Extends the lease, or with `keep` makes the copy permanent.
+    Renew { keep: bool },
+    /// Begins the removal.
+    End,
+    /// The placer begins the removal, unless the lease was renewed in the meantime.
+    Expire,
+    /// The placer has deleted the volumes.
+    Forget,
+}
+
+/// What a copy is made from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NewCopy {
+    pub original: String,
+    pub allow: Vec<Destination>,
+    /// The variables of the original's current release, if it has any.
+    pub variables: Option<NewSecret>,
+    /// The original's steps that had succeeded by this time do not run again.
+    pub steps_until_ms: Option<u64>,
+}
