@@ -113,7 +113,7 @@ impl DirectHandler for calls::CopyStack {
         let mut unfinished =
             Unfinished { common: copies.common.clone(), by: by.clone(), stack: Some(stack.clone()) };
         let made = tokio::select! {
-            made = make(cx, copies, &self, plan, client.out) => made,
+            made = Box::pin(make(cx, copies, &self, plan, client.out)) => made,
             lost = keep_renewing(&copies.common, by, &stack) => Err(lost.into()),
         };
         if let Err(Stopped::Refused(_)) = &made {

@@ -590,6 +590,8 @@ fn mirrors() {
 #[test]
 fn entries_about_copies_of_stacks() {
     use ledger::stacks::{CopyStep, NewCopy};
+
+    use crate::state::stacks::{secret, stack_key};
     let new = NewCopy {
         original: "prod".into(),
         allow: vec!["outside".parse().unwrap()],

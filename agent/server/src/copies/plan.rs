@@ -51,7 +51,7 @@ impl Plan {
     ) -> Result<Plan, Refusal> {
         let ledger = cx.ledger();
         let left_out = data_outside_volumes(&ledger, original);
-        if let Some(first) = left_out.first().filter(|_| call.is_temporary) {
+        if let Some(first) = left_out.first().filter(|_| call.at_current_release) {
             let hint = "keep that data in a named volume, or deploy without a rehearsal";
             return Err(Refusal::conflict(first, hint));
         }

@@ -9,7 +9,11 @@ use ledger::{
     Command, ROOT,
     stacks::{CopyState, CopyStep, StackKey},
 };
-use model::{error::Refusal, ids::Principal, volume::VolumeKey};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::Principal,
+    volume::VolumeKey,
+};
 use tokio::time::sleep;
 use wire::peer_request::VolumeSelector;
 
@@ -73,7 +77,6 @@ async fn delete_volumes(
     local_volumes: &LocalVolumes,
     key: &VolumeKey,
 ) -> Result<(), Refusal> {
-    use model::error::ErrorCode::{NotFound, Unreachable};
     let call = calls::RemoveVolumes {
         job: full_name(&key.job),
         index: key.index,
@@ -86,7 +89,7 @@ async fn delete_volumes(
     match Removal::find(&cx, local_volumes, of, None).await {
         Ok(removal) => removal.carry_out().await.map(drop),
         // A node that is gone matters only if the ledger records the volumes there, and then the copy stays.
-        Err(why) if [NotFound, Unreachable].contains(&why.code) => Ok(()),
+        Err(why) if matches!(why.code, ErrorCode::NotFound | ErrorCode::Unreachable) => Ok(()),
         Err(why) => Err(why),
     }
 }

@@ -27,11 +27,11 @@ calls! {
         /// What the copy may reach besides its own services.
         #[serde(default)]
         allow: Vec<String> [LABELS],
-        /// The cell removes the copy unless `RenewCopy` arrives at least once a minute after this call has ended. Data that
-        /// cannot be copied is then an error.
+        /// The cell removes the copy unless `RenewCopy` arrives at least once a minute after this call has ended.
         #[serde(default)]
         is_temporary: bool,
         /// Also submits the original's current release under the new name. The call does not wait for that release.
+        /// Data outside volumes is then an error.
         #[serde(default)]
         at_current_release: bool,
     } -> StackCopied {
