@@ -30,6 +30,9 @@ pub const NEEDS_CLIENT_HINT: &str =
 pub struct Recorded {
     /// The name of the stack as it was written.
     pub project: String,
+    /// The stack after which built images are named, if that is another one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub images_of: Option<String>,
     pub profiles: Vec<String>,
     /// The keys that `--ignore` has left out.
     pub ignored: BTreeSet<String>,
@@ -128,6 +131,7 @@ impl Recorded {
         let input = Input {
             files: self.named.iter().map(PathBuf::from).collect(),
             stack: Some(self.project.clone()),
+            images_of: self.images_of.clone(),
             profiles: self.profiles.clone(),
             ignored: self.ignored.clone(),
             recreated: self.recreated.clone(),

@@ -190,28 +190,14 @@ pub(crate) async fn copy(
     draft.inputs.edits = draft.ledger.edits_since(&original, &draft.stack, &draft.base);
     let mut source = draft.recorded()?;
     source.project.clone_from(&key.name);
+    source.images_of.get_or_insert_with(|| original.name.clone());
     source.forget_seeds();
     for edit in source.overrides.iter_mut().chain(&mut draft.inputs.edits) {
         edit.job = rename(&edit.job);
     }
     let facts = facts_of_copy(volume_facts(&draft.cx, &draft.ledger, &original).await?, &original, &key);
-
-    // An image that is built may be named after its job.
-    let outline = convert(&source, &draft.inputs.variables, &facts).await?;
-    let mut builds = BTreeSet::new();
-    for job in &outline.jobs {
-        let Some(name) = draft.base.jobs.keys().find(|name| rename(name) == job.name) else {
-            draft.spared.insert(job.name.clone());
-            continue;
-        };
-        let definition = draft.stack.definition(&draft.base, name).filter(|_| job.build.is_some());
-        if let Some(digest) = definition.and_then(|it| it.images.get(&it.document.job().ok()?.task.image)) {
-            draft.digests.entry(job.image.clone()).or_insert_with(|| digest.clone());
-            builds.insert(job.image.clone());
-        }
-    }
     let json = serde_json::to_string(&source).map_err(Refusal::failed)?.into();
-    draft.inputs.source = draft.inputs.source.take().map(|old| Source { json, builds, ..old });
+    draft.inputs.source = draft.inputs.source.take().map(|old| Source { json, ..old });
     draft.inputs.message = Some(format!("a copy of release {} of {}", draft.base.number, original.name));
     draft.inputs.stack.clone_from(&key.name);
     draft.inputs.read = Some(0);
@@ -219,6 +205,10 @@ pub(crate) async fn copy(
     draft.key = key.clone();
 
     let converted = draft.convert(&source, facts).await?;
+    let released: BTreeSet<String> = draft.base.jobs.keys().map(|job| rename(job)).collect();
+    draft
+        .spared
+        .extend(converted.jobs.iter().map(|job| job.name.clone()).filter(|job| !released.contains(job)));
     let documents = draft.complete(&converted).await?;
     // Without its record, the stack would not be confined.
     if draft.cx.ledger().stack_copy(&key).is_none() {
