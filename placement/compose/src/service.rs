@@ -351,6 +351,12 @@ impl<'a> Service<'a> {
                     }
                 },
                 Data::Map(_) => self.override_keys(path, node)?,
+                // As in `command`, Compose has resolved the variables, and any `$` that remains is for the shell.
+                Data::List(words) if path[..] == ["backup", "dump"] => {
+                    let words: Result<Vec<String>> =
+                        words.iter().map(|word| word.text().map(literal)).collect();
+                    self.set(path, words?, &node.at);
+                }
                 _ => self.set(
                     path,
                     to_json_value(node, path.contains(&"env") || path.contains(&"labels")),

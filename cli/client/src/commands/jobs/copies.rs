@@ -100,7 +100,7 @@ async fn start_copy(
     let work = async {
         copy.make().await?;
         let deploy = async {
-            let prepared = prepare(&args, session).await?;
+            let prepared = prepare_for_copy(&args, &copy.stack, session).await?;
             accepted = Some(send(prepared, &args, session).await?);
             Ok(())
         };
@@ -144,6 +144,14 @@ async fn rehearse_and_release(
 
 async fn prepare(args: &Run, session: &Session) -> Result<Prepared, Failure> {
     Box::pin(stack::prepare(&Request::of(args, &args.sets()), args, session)).await
+}
+
+/// Also renews the copy's lease. If this client was suspended and the cell has removed the copy meanwhile, a submission
+/// would create an ordinary stack, which nothing confines.
+async fn prepare_for_copy(args: &Run, copy: &JobName, session: &Session) -> Result<Prepared, Failure> {
+    let prepared = prepare(args, session).await?;
+    session.ask(calls::RenewCopy { stack: copy.clone(), keep: false }).await?;
+    Ok(prepared)
 }
 
 /// Whether a stack has jobs or volumes.
@@ -279,7 +287,7 @@ impl<'a> StackCopy<'a> {
             })?;
 
             let began = Instant::now();
-            let prepared = prepare(trial, session).await?;
+            let prepared = prepare_for_copy(trial, &stack, session).await?;
             let released = Box::pin(submit(prepared, trial, session)).await;
             self.record("new_release_ms", "the new release", began);
             released

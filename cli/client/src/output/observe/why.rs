@@ -81,7 +81,7 @@ pub(crate) fn why_job(job: &WhyJob, backup_problem: Option<&str>) -> String {
     let mut text = problem.map(|problem| format!("{problem}\n")).unwrap_or_default();
     text.push_str(&why_tasks(list, diagnoses, names.is_empty() && problem.is_none() && is_data_safe));
     text.push_str(&mirrors::describe(mirrors));
-    text.extend(backup_problem.map(|why| crate::output::table::paragraph(&printable(why))));
+    text.extend(backup_problem.map(|why| paragraph(&printable(why))));
     text.extend(excluded.iter().flatten().map(|why| format!("not on all nodes: {}\n", printable(why))));
     text.push_str(&count_explanation(scaling.as_ref()));
     for problem in names {
