@@ -28,7 +28,9 @@ command = ["/busybox", "sh", "-c", "echo broken > /data/state; test -e /data/fix
 #[test]
 fn a_shell_repairs_a_crashing_task_and_keeps_it_from_starting() {
     let node = Node::start("cpu=2,memory=1GiB");
-    node.run_job(JOB);
+    let file = node.dir.path().join("db.toml");
+    fs::write(&file, JOB).unwrap();
+    assert!(node.covey(&["run", file.to_str().unwrap()]).status.success());
     node.until("db/0", |task| task["condition"] == "running");
     node.until("db/1", |task| task["condition"] == "failing");
     let refused = node.covey(&["volume", "shell", "db/0", "--", "/busybox", "true"]);

@@ -60,6 +60,6 @@ fn the_name_of_the_stack_is_also_that_in_its_variable() {
 fn a_dump_command_needs_no_more_escaping_than_a_command() {
     let file =
         "services:\n  db:\n    image: db\n    x-covey: { backup: { dump: [sh, -c, 'dump $$NAME'] } }\n";
-    let stack = super::stack(&[("compose.yaml", file)]);
+    let stack = stack(&[("compose.yaml", file)]);
     assert_eq!(stack.jobs[0].document["backup"]["dump"][2], "dump $$NAME");
 }

@@ -138,7 +138,11 @@ async fn destinations(
     session: &Session,
 ) -> Result<Vec<TaskName>, Failure> {
     let inventory = Inventory::load(into, session).await?;
-    let scope = inventory.scope(into)?;
+    // The data may arrive before the job that will use it.
+    let scope = match inventory.scope(into) {
+        Err(why) if why.is_not_found() => Scope::Job(into.job.name.clone()),
+        scope => scope?,
+    };
     let mut tasks: Vec<TaskName> = Vec::new();
     for Holder { task, .. } in &selection.holders {
         let source = &task.job.name;

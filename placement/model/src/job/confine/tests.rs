@@ -41,7 +41,7 @@ fn every_key_is_classified() {
         "network sidecar_of share volumes_of volumes privileges",
         "image command args env cpu memory disk io pids ports dns_servers dns_search dns_options groups \
          drop_capabilities ulimits grace settle restart image_check health ready metrics user workdir hostname \
-         hosts sysctls stop_signal init tty stdin_open read_only secrets files logs process",
+         hosts sysctls stop_signal init tty stdin_open read_only secrets files logs process shell",
     );
     check(&UPDATE, &QUIET_UPDATE_KEYS, "", "watch delay retries failures deadline");
     check(
