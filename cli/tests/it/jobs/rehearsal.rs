@@ -110,6 +110,7 @@ fn a_step_that_fails_on_real_data_never_reaches_the_original() {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_copy_is_removed_after_ctrl_c_and_after_the_client_is_lost() {
     let node = start();
     for signal in [Signal::SIGINT, Signal::SIGKILL] {

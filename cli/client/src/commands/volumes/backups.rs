@@ -137,6 +137,11 @@ async fn destinations(
     into: &Target,
     session: &Session,
 ) -> Result<Vec<TaskName>, Failure> {
+    // An agent of 2.0.0 would ignore the source, and restore the target's own backup.
+    if !session.read(calls::ShowSource { stack: into.job.clone() }).await?.has_releases {
+        let message = "--into needs a cell whose upgrade to covey 2.1 is finished";
+        return Err(Failure::new(ErrorCode::Unsupported, message, Some("run `covey cell upgrade --finish`")));
+    }
     let inventory = Inventory::load(into, session).await?;
     // The data may arrive before the job that will use it.
     let scope = match inventory.scope(into) {
@@ -195,12 +200,6 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
         if holder.named.is_some() {
             let backup = find(holder, id.as_deref(), fits, session).await?;
             id = Some(check_backup(holder, backup)?.id);
-        }
-        if into.is_some() {
-            // An agent of 2.0.0 refuses this call. It would ignore `from`, and restore the target's own backup.
-            session
-                .ask(calls::CheckRestore { job: tasks[0].job.clone(), index: tasks[0].index, replace })
-                .await?;
         }
         return session.show(call(&holder.task, &tasks[0], id), output::volumes_restored).await;
     }
