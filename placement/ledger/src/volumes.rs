@@ -378,7 +378,9 @@ impl Ledger {
             (_, Some(present)) if !present.allows(change) => return false,
             (VolumeChange::Current { copy, stack }, present) => {
                 let Some(new) = self.new_volume_record(at, key, copy) else { return false };
-                let mut record = VolumeRecord { stack: stack.clone(), ..new };
+                // A copy gets its data before its jobs, which may never mount all of it.
+                let stack = stack.clone().or_else(|| self.copy_with_job(&key.job).map(|copy| copy.name));
+                let mut record = VolumeRecord { stack, ..new };
                 match present {
                     Some(present) if present.copy.node == copy.node => {
                         record.set_aside_from = present.set_aside_from;

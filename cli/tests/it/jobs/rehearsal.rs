@@ -140,3 +140,17 @@ fn a_copy_has_the_data_of_the_original_and_replaces_no_stack() {
     assert_eq!(data, "first\ngood\nduplicate-row");
     assert_untouched(&node);
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn copied_data_that_no_service_mounts_is_named_and_deleted_with_the_copy() {
+    let node = start();
+    let file = node.dir.path().join("other.yaml");
+    fs::write(&file, "services: { web: { image: 'file:///bin/busybox', entrypoint: /busybox true } }")
+        .unwrap();
+    let copied = node.covey(&["up", "-f", file.to_str().unwrap(), "--stack", "other", "--data-from", "shop"]);
+    assert!(text(&copied).contains("no service mounts the copy of the volume data"), "{copied:?}");
+    done(command(node.dir.path(), &["down", "other", "--volumes", "--yes"]));
+    assert!(!node.json(&["volume", "ls", "--json"]).to_string().contains("other-"));
+    assert_untouched(&node);
+}

@@ -98,9 +98,10 @@ async fn start_copy(
     let mut copy = StackCopy::new(stack, original, options, session);
     let mut accepted = None;
     let work = async {
-        copy.make().await?;
+        let copied = copy.make().await?;
         let deploy = async {
             let prepared = prepare_for_copy(&args, &copy.stack, session).await?;
+            warn_about_unused_data(&copied, &prepared);
             accepted = Some(send(prepared, &args, session).await?);
             Ok(())
         };
@@ -112,6 +113,18 @@ async fn start_copy(
         until_signal(accepted.follow(&args, session), &mut signals, "the copy continues to start").await?;
     }
     Ok(report)
+}
+
+/// Names the copied volumes that the files do not mount, because a service that was meant to get them would start empty.
+fn warn_about_unused_data(copied: &StackCopied, prepared: &Prepared) {
+    let containers = prepared.jobs.iter().map(|job| &job.file.job.task.container);
+    let mounted: Vec<&str> = containers.flat_map(|container| container.kept_volumes()).collect();
+    for data in &copied.data {
+        for name in data.names.iter().filter(|name| !mounted.contains(&name.as_str())) {
+            let volume = format!("{name} of {}/{}", data.job, data.index);
+            say!("warning: no service mounts the copy of the volume {}", printable(&volume));
+        }
+    }
 }
 
 /// Implements `--rehearse`. Returns the report for `--json`.
