@@ -242,8 +242,6 @@ pub struct Job {
     pub place: Place,
     /// The source location of each part of the document, keyed by paths such as `task.volumes.2`.
     places: BTreeMap<String, Place>,
-    /// The dotted keys whose values were changed outside the files, for example by `covey set`.
-    pub overridden: BTreeSet<String>,
     /// The dotted keys that `x-covey` has set.
     extended: BTreeSet<String>,
     /// The name of the service in the file.

@@ -78,13 +78,10 @@ fn compose_value(key: &str, value: &str) -> String {
 }
 
 impl Job {
-    /// Says where a dotted key is written, and whether the job has another value than that.
+    /// Says where a dotted key is written.
     fn file_and_line(&self, key: &str) -> String {
         let place = self.place_of_key(key);
-        let is_overridden =
-            self.overridden.iter().any(|other| is_within(key, other) || is_within(other, key));
-        let remark = if is_overridden { ", overridden outside the file" } else { "" };
-        format!("{}:{}{remark}", place.source.path.display(), place.line())
+        format!("{}:{}", place.source.path.display(), place.line())
     }
 
     fn place_of_key(&self, key: &str) -> &Place {

@@ -77,15 +77,3 @@ fn a_shortage_names_the_key_that_asks_for_the_resource() {
         "`mem_limit` of the service `web` (compose.yaml:4) needs 8 MiB; cpu: needs 0.1 cores"
     );
 }
-
-#[test]
-fn only_a_key_that_was_changed_outside_the_file_is_called_overridden() {
-    let mut stack = stack(&[("compose.yaml", FILE)]);
-    let web = stack.jobs.iter_mut().find(|it| it.name == "shop-web").unwrap();
-    web.overridden.insert("task.memory.max".into());
-    assert_eq!(
-        web.locate_key("task.memory"),
-        "`mem_limit` of the service `web` (compose.yaml:4, overridden outside the file)"
-    );
-    assert_eq!(web.locate_key("task.image"), "`image` of the service `web` (compose.yaml:3)");
-}
