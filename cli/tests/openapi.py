@@ -236,7 +236,7 @@ def backups():
         assert call("GET", "/store/snapshots")["items"] == [saved]
         assert json.loads("".join(part["text"] for _, part in events("/store/snapshot", "")))["ledger"]["jobs"]
         assert call("GET", TASK + "/backups")["items"] == []
-        call("POST", TASK + "/backups/files", {"backup": "0" * 64}, status=404)
+        call("POST", TASK + "/backups/files", {"backup": "0" * 64, "path": ""}, status=404)
         call("POST", TASK + "/volumes/start-empty", status=404)
         call("POST", TASK + "/volumes/rename", {"to_job": "none"}, status=404)
         call("POST", TASK + "/volumes/backup", status=404)
