@@ -148,7 +148,9 @@ fn files_of_a_backup_are_fetched_while_the_task_runs_and_a_job_is_restored_whole
     let store = node.dir.path().join("store");
     fs::create_dir(&store).unwrap();
     set_directory(&node, &store, &password);
-    node.run_job(&format!("name = 'db'\ncount = 2{COUNTER}"));
+    // Two busy writers would take both cores from the other tests.
+    let idle = COUNTER.replace("[ -e /data/a ] && ", "");
+    node.run_job(&format!("name = 'db'\ncount = 2{idle}"));
     let uploads = node.dir.path().join("data/volumes/root/db/0/data/uploads");
     let content: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 251) as u8).collect();
     fs::create_dir(&uploads).unwrap();
