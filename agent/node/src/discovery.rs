@@ -13,6 +13,7 @@ mod incidents;
 mod inputs;
 mod program_ports;
 mod published;
+mod repair;
 mod rules;
 pub(crate) mod sleepers;
 pub mod stored;
@@ -29,7 +30,7 @@ use agent_core::{
 use agent_member::{handles::node_handle::NodeHandle, journal::Journal, retry::Retry};
 use host::{clock, sync::send_if_changed};
 use model::network::Ipv4Net;
-use oci_network::{Monitor, Resolver};
+use oci_network::Resolver;
 use tokio::{
     sync::{mpsc::UnboundedReceiver, watch},
     task::spawn_blocking,
@@ -136,7 +137,7 @@ impl Discovery {
     ) {
         let containers = self.containers.clone();
         let journal = self.journal.clone();
-        thread::spawn(move || restore_rules(&containers, &journal));
+        thread::spawn(move || repair::run(&containers, &journal));
         let distances = watch::Sender::new(BTreeMap::new());
         let cell = self.containers.cell.clone();
         let inputs =
@@ -306,26 +307,5 @@ impl Discovery {
 
     fn warn_of_dns(&self, failure: Option<String>) {
         self.journal.warn_while("DNS on this node does not learn of new jobs and tasks", failure);
-    }
-}
-
-/// Restores the packet rules when another program removes them, for example with `nft flush ruleset`.
-fn restore_rules(containers: &Containers, journal: &Journal) {
-    let mut monitor = match Monitor::new() {
-        Ok(monitor) => monitor,
-        Err(error) => return tracing::warn!("{error}"),
-    };
-    // The first round covers any change that came before the monitor existed.
-    loop {
-        health::accept_in_docker();
-        let restored = containers.networks.restore();
-        journal.warn_while("the packet rules of services are missing", restored.as_ref().err());
-        if let Ok(true) = restored {
-            let text = "another program had removed covey's packet rules (nftables); they have been restored";
-            journal.node("rules_restored", text.to_string());
-        }
-        if monitor.wait().is_err() {
-            return;
-        }
     }
 }

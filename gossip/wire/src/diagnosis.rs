@@ -201,8 +201,9 @@ pub struct ServiceDiagnosis {
     /// The number of connections that the kernel is tracking, out of `max_connections`.
     pub tracked_connections: u64,
     pub max_connections: u64,
-    /// How long the kernel tracks an idle TCP connection.
-    pub idle_timeout_s: Option<u64>,
+    /// The kernel's timeouts for silent connections that the node cannot raise, as arguments for `sysctl -w`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub short_timeouts: Vec<String>,
     /// Other firewalls that drop connections to tasks.
     pub firewalls: Vec<BlockingFirewall>,
     /// Why tasks with a private network cannot run on the node.

@@ -5,7 +5,7 @@
 //! removes the namespace together with its link, which is also much cheaper than removing links one by one.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::Ipv4Addr,
     thread,
@@ -152,6 +152,15 @@ impl Networks {
             .attached
             .values()
             .try_for_each(|it| links::reroute(host, &self.link_name(it), it.address, node))
+    }
+
+    /// Returns the addresses of the attached runs that have no link. This is briefly true of each run that starts or
+    /// ends. Otherwise somebody has deleted the link, and only a restart creates a new one.
+    pub fn unlinked(&self) -> Result<BTreeSet<Ipv4Addr>, Error> {
+        let names = links::names(&mut host_socket()?)?;
+        let containers = self.containers.lock();
+        let unlinked = containers.attached.values().filter(|it| !names.contains(&self.link_name(it)));
+        Ok(unlinked.map(|it| it.address).collect())
     }
 
     /// Returns the address of an attached run.

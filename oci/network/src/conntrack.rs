@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     net::{Ipv4Addr, SocketAddrV4},
 };
 
@@ -29,27 +29,14 @@ pub(crate) struct Flow {
     pub(crate) is_open: bool,
     /// An open connection on which neither side has sent its FIN.
     pub(crate) is_established: bool,
+    /// An open connection on which one side has sent its FIN.
+    pub(crate) is_half_closed: bool,
+    /// Whether the server was the first to send its FIN.
+    pub(crate) is_closed_by_server: bool,
     /// Whether this is one of the agent's own checks of a task that may sleep.
     pub(crate) is_check: bool,
     /// The attribute that identifies the kernel's entry.
     tuple: Vec<u8>,
-}
-
-/// Raises the conntrack limit to the kernel's default for machines with more than 4 GB of memory. A full
-/// table takes 80 MB.
-///
-/// NAT rules make the kernel track every connection on the machine until two minutes after it ends, and it
-/// drops packets when the table is full.
-pub(crate) fn make_room() {
-    const RECORDS: u32 = 1 << 18;
-    const SETTING: &str = "/proc/sys/net/netfilter/nf_conntrack_max";
-    let now = fs::read_to_string(SETTING).ok().and_then(|text| text.trim().parse().ok());
-    if now.is_some_and(|now: u32| now < RECORDS) {
-        // Only the initial network namespace may change this setting.
-        if let Err(error) = fs::write(SETTING, RECORDS.to_string()) {
-            tracing::debug!("cannot set {SETTING} to {RECORDS}: {error}");
-        }
-    }
 }
 
 /// Returns the flows that `is_meant` accepts. The kernel walks its whole hash table for this, which takes 10 ms
@@ -150,7 +137,9 @@ fn tcp_state(entry: &[u8]) -> Option<&u8> {
 }
 
 fn parse_in_any_state(entry: &[u8]) -> Option<Flow> {
+    const CLOSED_FIRST: u8 = 4;
     let state = tcp_state(entry);
+    let server_flags = attribute(entry, &[4, 1, 5]).and_then(|flags| flags.first());
     let original = attribute(entry, &[ORIGINAL])?;
     Some(Flow {
         client: tuple_address(original, 1)?,
@@ -160,6 +149,8 @@ fn parse_in_any_state(entry: &[u8]) -> Option<Flow> {
         // States 2 to 6 range from SYN_RECV to LAST_ACK.
         is_open: matches!(state, Some(2..=6)),
         is_established: state == Some(&3),
+        is_half_closed: matches!(state, Some(4 | 5)),
+        is_closed_by_server: server_flags.is_some_and(|flags| flags & CLOSED_FIRST != 0),
         is_check: attribute(entry, &[MARK]) == Some(CHECK_MARK.to_be_bytes().as_slice()),
         tuple: original.to_vec(),
     })

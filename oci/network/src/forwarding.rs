@@ -2,7 +2,8 @@
 //! packets arrive. A rule drops anything else that the uplinks would forward.
 //!
 //! covey never writes the machine-wide `ip_forward` setting. If it is set, someone else, such as Docker or
-//! the operator, wants forwarding, so covey does not drop or disable anything.
+//! the operator, wants forwarding, so covey does not drop or disable anything. It still enables forwarding on a link
+//! that has lost it, as happens when a network manager configures the link.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -17,12 +18,11 @@ use crate::{
 
 const LINKS: &str = "/proc/sys/net/ipv4/conf";
 
-/// Updates the set of uplinks in `change`. Returns the links to [`enable`] after the change is applied, so
+/// Updates the set of uplinks in `change`. Returns the links to [`configure`] after the change is applied, so
 /// that no link forwards without the rule.
 pub(crate) fn plan(table: &mut Table, node: u64, change: &mut Change) -> Result<Vec<String>, Error> {
-    let names = if is_set_by_others() { Vec::new() } else { links()? };
     let (mut containers, mut uplinks): (Vec<_>, Vec<_>) =
-        names.into_iter().partition(|name| is_in_cell(name));
+        links()?.into_iter().partition(|name| is_in_cell(name));
     containers.retain(|name| name.starts_with(&prefix(node)) || *name == mesh_device(node));
     let disabled: BTreeSet<Key> =
         uplinks.iter().filter(|name| !sysctl_equals(&setting(name), "1")).map(|name| element(name)).collect();
@@ -32,14 +32,10 @@ pub(crate) fn plan(table: &mut Table, node: u64, change: &mut Change) -> Result<
         let key = element(name);
         disabled.contains(&key) || shared.contains(&key) || table.elements().contains(Set::Uplinks, &key)
     });
-    let wanted = uplinks.iter().map(|name| (element(name), Data::default())).collect();
+    let guarded: &[String] = if is_set_by_others() { &[] } else { &uplinks };
+    let wanted = guarded.iter().map(|name| (element(name), Data::default())).collect();
     change.replace(table.elements(), Set::Uplinks, &[], &wanted);
     Ok([uplinks, containers].concat())
-}
-
-/// Forward packets that arrive on this link.
-pub(crate) fn enable(link: &str) -> Result<(), Error> {
-    set_forwarding(link, "1")
 }
 
 /// Disables forwarding on the uplinks, unless others need it. Call this before removing the rules.
@@ -49,7 +45,7 @@ pub(crate) fn disable(table: &mut Table) -> Result<(), Error> {
     }
     let shared = uplinks_of_other_agents(table)?;
     let is_own = |key: Key| table.elements().contains(Set::Uplinks, &key) && !shared.contains(&key);
-    links()?.iter().filter(|name| is_own(element(name))).try_for_each(|name| set_forwarding(name, "0"))
+    links()?.iter().filter(|name| is_own(element(name))).try_for_each(|name| set_of_link(&setting(name), "0"))
 }
 
 /// Whether this agent, or the one before it, has enabled forwarding on an uplink.
@@ -57,14 +53,13 @@ fn has_uplinks(table: &Table) -> bool {
     table.elements().of(Set::Uplinks, &[]).next().is_some()
 }
 
-/// Configures the node's end of a new link to a container.
+/// Forwards the packets that arrive on a link, and disables IPv6 if the link is covey's.
 pub(crate) fn configure(link: &str) -> Result<(), Error> {
     // The rules see only IPv4. With IPv6 a container could reach the node's services, and announce itself as its router.
-    let ipv6 = format!("net/ipv6/conf/{link}/disable_ipv6");
-    if Path::new("/proc/sys").join(&ipv6).exists() {
-        set(&ipv6, "1")?;
+    if is_in_cell(link) {
+        set_of_link(&format!("net/ipv6/conf/{link}/disable_ipv6"), "1")?;
     }
-    enable(link)
+    set_of_link(&setting(link), "1")
 }
 
 fn is_set_by_others() -> bool {
@@ -97,10 +92,10 @@ fn setting(link: &str) -> String {
     format!("net/ipv4/conf/{link}/forwarding")
 }
 
-/// Sets forwarding on a link. A link that has disappeared in the meantime is ignored.
-fn set_forwarding(link: &str, value: &str) -> Result<(), Error> {
-    set(&setting(link), value)
-        .or_else(|error| if Path::new(LINKS).join(link).exists() { Err(error) } else { Ok(()) })
+/// Writes a sysctl of a link. A missing one is ignored, because the link may have disappeared in the meantime.
+fn set_of_link(setting: &str, value: &str) -> Result<(), Error> {
+    set(setting, value)
+        .or_else(|error| if Path::new("/proc/sys").join(setting).exists() { Err(error) } else { Ok(()) })
 }
 
 /// Write a sysctl of the host, unless it has the value already.

@@ -26,6 +26,7 @@ mod error;
 pub mod files;
 mod forwarding;
 mod links;
+mod needs;
 mod netlink;
 mod nftables;
 mod policy;
@@ -51,6 +52,7 @@ pub use crate::{
         mesh_device,
         namespace::{Namespace, NamespacePool},
     },
+    needs::restore_docker_rules,
     nftables::{
         monitor::Monitor,
         rules::BACKGROUND_DSCPS,
@@ -129,17 +131,8 @@ impl Networks {
     /// Fails without a change if the cell's addresses would hide a network of the machine.
     pub fn enable(&self, topology: &Topology) -> Result<(), Error> {
         self.install(&mut self.rules.lock(), topology.clone())?;
-        conntrack::make_room();
+        self.restore_settings();
         Ok(())
-    }
-
-    /// Restores the packet rules and routes if something has removed them, and adapts forwarding to new links and
-    /// to `ip_forward`. Returns whether the rules were missing. [`Monitor`] signals when to call this.
-    pub fn restore(&self) -> Result<bool, Error> {
-        let rules = &mut *self.rules.lock();
-        let Some(topology) = rules.topology.clone() else { return Ok(false) };
-        let was_missing = self.table(rules)?.restore()?;
-        self.install(rules, topology).map(|()| was_missing)
     }
 
     fn install(&self, rules: &mut Rules, topology: Topology) -> Result<(), Error> {
@@ -157,7 +150,7 @@ impl Networks {
         };
         // The rules come first, so that no packet is ever routed without them.
         table.write(layout, &change)?;
-        forwarded.iter().try_for_each(|link| forwarding::enable(link))?;
+        forwarded.iter().try_for_each(|link| forwarding::configure(link))?;
         routes::install(&mut host, self.node, &topology, &plan)?;
         self.reroute_containers(&mut host, topology.address)?;
         rules.topology = Some(topology);

@@ -71,13 +71,13 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    fn container_mac(&self) -> Vec<u8> {
-        [0x02, 0xc0].into_iter().chain(self.address.octets()).collect()
-    }
-
     fn node_mac(&self) -> Vec<u8> {
         [0x06, 0xc0].into_iter().chain(self.address.octets()).collect()
     }
+}
+
+fn container_mac(address: Ipv4Addr) -> Vec<u8> {
+    [0x02, 0xc0].into_iter().chain(address.octets()).collect()
 }
 
 fn link(index: u32, attributes: Vec<LinkAttribute>) -> LinkMessage {
@@ -163,7 +163,7 @@ pub(crate) fn create(host: &mut Socket, pair: &Link, namespace: &Namespace) -> R
             LinkAttribute::NumRxQueues(1),
         ]
     };
-    let mut inner = end(CONTAINER_LINK, pair.container_mac());
+    let mut inner = end(CONTAINER_LINK, container_mac(pair.address));
     inner.push(LinkAttribute::NetNsFd(namespace.fd.as_raw_fd()));
     let peer = LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(link(0, inner))));
     let mut outer = end(&pair.name, pair.node_mac());
@@ -197,7 +197,7 @@ pub(crate) fn connect(host: &mut Socket, pair: &Link, namespace: &mut Namespace)
     let outer = existing_index(host, &pair.name)?;
     // The link of the task's previous run may still have the route.
     let requests = vec![
-        (REPLACE, neighbour(outer, own, pair.container_mac())),
+        (REPLACE, neighbour(outer, own, container_mac(own))),
         (REPLACE, container_route(outer, own, pair.node)),
     ];
     host.request(requests).map_err(|refused| Error::step(format!("add a route to {own}"))(refused.source))
@@ -208,7 +208,8 @@ fn container_route(index: u32, container: Ipv4Addr, node: Ipv4Addr) -> Message {
     Message::NewRoute(route(container.into(), via))
 }
 
-/// Writes the route to a container again, with `node` as its source. Does nothing if the link is missing or down.
+/// Enables the link to a container, and writes its ARP entry and its route again, with `node` as the source. Does
+/// nothing if the link is missing.
 pub(crate) fn reroute(
     host: &mut Socket,
     name: &str,
@@ -216,7 +217,12 @@ pub(crate) fn reroute(
     node: Ipv4Addr,
 ) -> Result<(), Error> {
     let Some(index) = index(host, name)? else { return Ok(()) };
-    let written = host.change(REPLACE, container_route(index, container, node));
+    let requests = vec![
+        (CHANGE, up(link(index, Vec::new()))),
+        (REPLACE, neighbour(index, container, container_mac(container))),
+        (REPLACE, container_route(index, container, node)),
+    ];
+    let written = host.request(requests).map_err(|refused| refused.source);
     let written = tolerate(libc::ENETDOWN, tolerate(libc::ENODEV, written));
     written.map(drop).map_err(Error::step(format!("add a route to {container}")))
 }

@@ -47,13 +47,16 @@ impl IncomingShare {
     }
 }
 
-/// Selects the flows beyond the ceiling. Established connections are kept longest, and so are clients with few entries.
+/// Selects the flows beyond the ceiling. Established connections are kept longest, then half-closed ones, and
+/// among equals those of clients with few entries.
 fn excess(mut flows: Vec<Flow>, ceiling: u64) -> Vec<Flow> {
     let mut counts: BTreeMap<Ipv4Addr, u64> = BTreeMap::new();
     for flow in &flows {
         *counts.entry(*flow.client.ip()).or_default() += 1;
     }
-    flows.sort_by_cached_key(|flow| (!flow.is_established, counts.get(flow.client.ip()).copied()));
+    flows.sort_by_cached_key(|flow| {
+        (!flow.is_established, !flow.is_half_closed, counts.get(flow.client.ip()).copied())
+    });
     flows.into_iter().skip(usize::try_from(ceiling).unwrap_or(usize::MAX)).collect()
 }
 

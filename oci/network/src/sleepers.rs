@@ -20,6 +20,7 @@ use crate::{
     host_socket,
     links::parking,
     nftables::elements::{Change, Data, Key, Set, address_at, key, port_at},
+    nftables::table::Table,
 };
 
 /// Where a task that may sleep gets its connections.
@@ -86,6 +87,15 @@ impl Networks {
         Ok(())
     }
 
+    /// Writes the routes to the trapped addresses again.
+    pub(crate) fn park_trapped(&self, table: &Table) -> Result<(), Error> {
+        for (key, _) in table.elements().of(Set::Trapped, &[]) {
+            let Some(address) = address_at(key, 0) else { continue };
+            parking::park(&mut host_socket()?, self.node, address)?;
+        }
+        Ok(())
+    }
+
     /// Returns the sleepers to which a client has sent a packet within [`crate::VISIT_MEMORY`].
     pub fn visited_sleepers(&self) -> Result<BTreeSet<Sleeper>, Error> {
         let rules = &mut *self.rules.lock();
@@ -104,7 +114,8 @@ impl Networks {
     pub fn connected_sleepers(&self, candidates: &BTreeSet<Sleeper>) -> Result<BTreeSet<Sleeper>, Error> {
         let mut endpoints: BTreeSet<SocketAddrV4> = BTreeSet::new();
         let listed = conntrack::visit_all(|flow| {
-            if flow.is_open && !flow.is_check {
+            // A client's pool may hold on to a connection that the server has closed, and its entry stays for an hour.
+            if flow.is_open && !flow.is_closed_by_server && !flow.is_check {
                 endpoints.insert(flow.endpoint);
             }
         });

@@ -3,6 +3,7 @@
 mod addresses;
 mod bad_input;
 pub(crate) mod domains;
+mod host;
 pub(crate) mod names;
 mod near_tasks;
 mod policy;

@@ -418,14 +418,11 @@ mod tests;
 
 /// The conntrack table counts as nearly full above this percentage.
 const MAX_TRACKED_PERCENT: u64 = 80;
-/// The lowest acceptable conntrack timeout for idle connections. TCP keep-alive needs 2 h 11 min to detect a
-/// dead peer.
-const MIN_IDLE_TIMEOUT_S: u64 = 8_100;
 
 /// Reports problems with service discovery on a node.
 pub fn name_findings(node: &NodeDiagnosis) -> Vec<Problem> {
     let Some(services) = &node.services else { return Vec::new() };
-    let ServiceDiagnosis { problem, tracked_connections, max_connections, idle_timeout_s, firewalls, .. } =
+    let ServiceDiagnosis { problem, tracked_connections, max_connections, short_timeouts, firewalls, .. } =
         services;
     let name = &node.name;
     let mut found = Vec::new();
@@ -451,11 +448,13 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Problem> {
         );
         found.push(broken(ProblemKind::Connections, vec![name.clone()], text, means, &hint));
     }
-    if let Some(seconds) = idle_timeout_s.filter(|seconds| *seconds < MIN_IDLE_TIMEOUT_S) {
-        let text = format!("{name} stops tracking idle connections after {seconds} s");
-        let means = "a connection to a job by its name breaks if it is idle for longer and the server then sends first";
-        let hint = "sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000";
-        found.push(note(ProblemKind::IdleConnections, vec![name.clone()], text, means, hint));
+    if !short_timeouts.is_empty() {
+        let text =
+            format!("{name} stops tracking idle connections too early, and its agent cannot change that");
+        let means =
+            "a connection to a service address or a published port can break while it waits for a response";
+        let hint = format!("sysctl -w {}", short_timeouts.join(" "));
+        found.push(note(ProblemKind::IdleConnections, vec![name.clone()], text, means, &hint));
     }
     found.extend(services.proxy_overload.map(|overload| overload_finding(name, overload)));
     for firewall in firewalls {

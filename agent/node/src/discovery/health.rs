@@ -28,7 +28,7 @@ pub fn diagnose(containers: &Containers, firewalls: Option<Vec<BlockingFirewall>
         proxy_overload: containers.network.proxy.overload(),
         tracked_connections: setting("nf_conntrack_count").unwrap_or(0),
         max_connections: setting("nf_conntrack_max").unwrap_or(0),
-        idle_timeout_s: setting("nf_conntrack_tcp_timeout_established"),
+        short_timeouts: containers.networks.restore_settings(),
         firewalls: firewalls
             .unwrap_or_else(|| [iptables(), firewalld(), nftables()].into_iter().flatten().collect()),
     }
@@ -122,23 +122,6 @@ fn nftables_lacks(chains: &str, rules: impl Fn(&str) -> Option<String>) -> Optio
         }
     }
     (!commands.is_empty()).then(|| BlockingFirewall { name: "nftables".into(), commands })
-}
-
-/// Allows covey's links in the `DOCKER-USER` chain, because Docker otherwise drops forwarded packets. Does
-/// nothing without Docker.
-pub(super) fn accept_in_docker() {
-    for direction in ["-i", "-o"] {
-        let rule = ["DOCKER-USER", direction, LINKS, "-j", "ACCEPT"];
-        let run = |action| output("iptables", &[&["-w", action], &rule[..]].concat()).is_some();
-        if output("iptables", &["-w", "-S", "DOCKER-USER"]).is_some() && !run("-C") {
-            match run("-I") {
-                true => tracing::info!("iptables -I {}: Docker would drop packets of tasks", rule.join(" ")),
-                false => tracing::warn!(
-                    "Docker's firewall may drop packets of tasks: cannot add a rule to DOCKER-USER"
-                ),
-            }
-        }
-    }
 }
 
 /// Returns a command's standard output, or `None` if it is not installed or fails.

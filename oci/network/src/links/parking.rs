@@ -12,7 +12,7 @@ use netlink_packet_route::{
 };
 use sys::os::tolerate;
 
-use super::{CHANGE, MTU, NEW, REPLACE, existing_index, index, link, prefix, route};
+use super::{CHANGE, MTU, NEW, REPLACE, existing_index, index, link, prefix, route, set_up};
 use crate::{
     error::{Error, Feature},
     netlink::Socket,
@@ -34,7 +34,7 @@ pub(crate) fn peer_name(node: u64) -> String {
 /// Adds the route for an address, and creates the link if it is missing.
 pub(crate) fn park(host: &mut Socket, node: u64, address: Ipv4Addr) -> Result<(), Error> {
     let parking = match index(host, &name(node))? {
-        Some(found) => found,
+        Some(found) => set_up(host, found).map(|()| found)?,
         None => create(host, node)?,
     };
     let mut parked = parked_route(parking, address);

@@ -1,7 +1,11 @@
-//! Detects when something else removes covey's packet rules or routes. For example, Debian's
+//! Detects when something else changes what covey needs from its host. For example, Debian's
 //! `/etc/nftables.conf` starts with `flush ruleset`, and a route disappears along with its source address.
 
-use std::{io, os::fd::AsFd as _};
+use std::{
+    io,
+    os::fd::AsFd as _,
+    time::{Duration, Instant},
+};
 
 use netlink_sys::{
     Socket,
@@ -9,18 +13,25 @@ use netlink_sys::{
 };
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use super::table::AGENTS;
 use crate::{
     error::Error,
-    links::{ALL_MESH_DEVICES, ROUTE_PROTOCOL, name_in},
+    host_socket,
+    links::{self, ALL_LINKS, ALL_MESH_DEVICES, ROUTE_PROTOCOL, name_in},
     netlink::{attribute, messages},
 };
 
 /// A protocol, the multicast groups to join, and the types of the messages that matter.
 type Source = (isize, &'static [u32], &'static [u16]);
 
-/// Notifications about deleted nftables tables.
-const RULES: Source = (NETLINK_NETFILTER, &[7], &[10 << 8 | 2]);
-/// Notifications about links, routes, new addresses and changes to `ip_forward`. A new address
+const NEW_TABLE: u16 = 10 << 8;
+const DELETE_TABLE: u16 = 10 << 8 | 2;
+const NEW_CHAIN: u16 = 10 << 8 | 3;
+const DELETE_RULE: u16 = 10 << 8 | 8;
+
+/// Notifications about nftables. A table that becomes dormant counts as new, and a new chain may be Docker's.
+const RULES: Source = (NETLINK_NETFILTER, &[7], &[NEW_TABLE, DELETE_TABLE, NEW_CHAIN, DELETE_RULE]);
+/// Notifications about links, routes, new addresses and changes to forwarding. A new address
 /// often belongs to a new uplink, which needs forwarding.
 const ROUTES: Source = (
     NETLINK_ROUTE,
@@ -46,18 +57,21 @@ impl Monitor {
         sockets.map(Monitor).map_err(Error::step("watch the packet rules and routes of this machine"))
     }
 
-    /// Blocks until any process deletes a rule table, adds an address, or changes a route, a mesh device or
-    /// `ip_forward`.
-    pub fn wait(&mut self) -> io::Result<()> {
+    /// Blocks until any process deletes packet rules, adds an address, or changes a route, one of covey's links or
+    /// forwarding. Returns `false` if none has done so within `timeout`.
+    pub fn wait(&mut self, timeout: Duration) -> io::Result<bool> {
+        let started = Instant::now();
         loop {
+            let left = timeout.saturating_sub(started.elapsed());
             let mut ready =
                 self.0.each_ref().map(|(socket, _)| PollFd::new(socket.as_fd(), PollFlags::POLLIN));
-            match poll(&mut ready, PollTimeout::NONE) {
+            match poll(&mut ready, PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX)) {
+                Ok(0) => return Ok(false),
                 Ok(_) | Err(nix::errno::Errno::EINTR) => {}
                 Err(error) => return Err(error.into()),
             }
             if self.take_changes()? {
-                return Ok(());
+                return Ok(true);
             }
         }
     }
@@ -74,19 +88,52 @@ impl Monitor {
 
 /// Whether a message needs no reaction. Each start and end of a container causes several such messages.
 fn is_routine(kind: u16, content: &[u8]) -> bool {
-    const INDEX: u16 = 1;
-    const ALL_LINKS: &[u8] = &(-1i32).to_ne_bytes();
     // Offsets in `struct rtmsg`.
     const PREFIX_LENGTH: usize = 1;
     const PROTOCOL: usize = 5;
+    const ATTRIBUTES: usize = 12;
     let is_own_route = || content.get(PROTOCOL) == Some(&ROUTE_PROTOCOL.into());
+    let after = |header: usize| content.get(header..).unwrap_or_default();
     match kind {
-        libc::RTM_NEWNETCONF => attribute(content.get(4..).unwrap_or_default(), &[INDEX]) != Some(ALL_LINKS),
-        libc::RTM_NEWLINK => !name_in(content).is_some_and(|name| name.starts_with(ALL_MESH_DEVICES)),
+        NEW_TABLE | NEW_CHAIN | DELETE_RULE => !is_watched_table(after(4)),
+        libc::RTM_NEWNETCONF => !changes_forwarding(after(4)),
+        libc::RTM_NEWLINK => !name_in(content)
+            .is_some_and(|name| name.starts_with(ALL_MESH_DEVICES) || was_disabled(&name, content)),
         libc::RTM_NEWROUTE => is_own_route(),
-        libc::RTM_DELROUTE => is_own_route() && content.get(PREFIX_LENGTH) == Some(&32),
+        // Of the routes to single addresses, only those of sleeping tasks have a metric.
+        libc::RTM_DELROUTE => {
+            is_own_route()
+                && content.get(PREFIX_LENGTH) == Some(&32)
+                && attribute(after(ATTRIBUTES), &[libc::RTA_PRIORITY]).is_some()
+        }
         _ => false,
     }
+}
+
+/// Whether a message is about the filter table of iptables, or the main table of an agent. The names of an agent's
+/// other tables have a suffix.
+fn is_watched_table(attributes: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(attribute(attributes, &[1]).unwrap_or_default());
+    name == "filter\0" || name.strip_prefix(AGENTS).is_some_and(|rest| !rest.contains('-'))
+}
+
+/// Whether a machine-wide setting has changed, or forwarding was turned off on a link.
+fn changes_forwarding(attributes: &[u8]) -> bool {
+    const INDEX: u16 = 1;
+    const FORWARDING: u16 = 2;
+    const REVERSE_PATH_FILTER: u16 = 3;
+    let value = |kind: u16| attribute(attributes, &[kind])?.first_chunk().copied().map(i32::from_ne_bytes);
+    // The message about a new link has all of its settings.
+    value(INDEX) == Some(-1) || (value(FORWARDING) == Some(0) && value(REVERSE_PATH_FILTER).is_none())
+}
+
+/// Whether one of covey's links is down but still exists. A link also goes down while it is being removed.
+fn was_disabled(name: &str, message: &[u8]) -> bool {
+    const FLAGS: usize = 8;
+    let flags = message.get(FLAGS..).and_then(|rest| rest.first_chunk().copied()).map(i32::from_ne_bytes);
+    name.starts_with(ALL_LINKS)
+        && flags.is_some_and(|flags| flags & libc::IFF_UP == 0)
+        && matches!(host_socket().and_then(|mut host| links::index(&mut host, name)), Ok(Some(_)))
 }
 
 /// Drains the socket, and returns whether any message had one of these types.

@@ -3,6 +3,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod loopback_dns;
+mod repair;
 pub(crate) mod shares;
 
 use std::io;
@@ -44,11 +45,13 @@ pub(crate) struct Table {
     elements: Elements,
     /// The incoming rate of each share, as it was last written.
     incoming_rates: Vec<u32>,
+    /// The kernel's count of changes to all tables when this one was last found intact.
+    intact_at: Option<u32>,
 }
 
 const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::IPv4;
 /// The name prefix of every agent's tables.
-const AGENTS: &str = "covey-";
+pub(super) const AGENTS: &str = "covey-";
 const GET_RULES: u16 = 10 << 8 | 7;
 const GET_ELEMENTS: u16 = 10 << 8 | 13;
 
@@ -69,6 +72,7 @@ impl Table {
             layout: None,
             elements: Elements::default(),
             incoming_rates: Vec::new(),
+            intact_at: None,
         };
         table.handle = table.find().map_err(failed())?;
         let mut found = Elements::default();
@@ -178,14 +182,6 @@ impl Table {
         self.elements = elements;
         self.handle = self.find().map_err(Error::step("list the tables of packet rules"))?;
         Ok(())
-    }
-
-    /// Rewrites the table if it was removed or replaced by another with the same name. Returns whether that
-    /// was necessary.
-    pub(crate) fn restore(&mut self) -> Result<bool, Error> {
-        let found = self.find().map_err(Error::step("list the tables of packet rules"))?;
-        let Some(layout) = self.layout.clone().filter(|_| found != self.handle) else { return Ok(false) };
-        self.replace(layout, self.elements.clone()).map(|()| true)
     }
 
     /// Removes the whole table. A missing table is not an error.

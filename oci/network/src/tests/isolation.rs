@@ -221,7 +221,7 @@ fn only_coveys_packets_are_forwarded_as_long_as_nobody_else_wants_forwarding() {
     let others_set = |value| {
         let mut monitor = later.agent(|_| Monitor::new());
         later.set("ip_forward", value);
-        monitor.wait().unwrap();
+        assert!(monitor.wait(PATIENCE).unwrap());
         later.agent(Networks::restore);
     };
     others_set("1");

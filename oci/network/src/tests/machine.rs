@@ -87,6 +87,24 @@ fn a_saved_ruleset_can_be_loaded_again_and_removed_rules_and_routes_come_back() 
     }
     one.ip("addr del 10.61.1.1/32 dev lo");
     assert!(!repair());
+
+    let table = format!("ip covey-{:016x}", one.id());
+    for damage in [
+        format!("flush table {table}"),
+        format!("flush chain {table} guard"),
+        format!("add table {table} {{ flags dormant; }}"),
+    ] {
+        one.nft(&damage);
+        assert!(repair(), "{damage}");
+    }
+    one.ip(&format!("route del {}", task.address));
+    assert!(!repair());
+    one.set("conf/eth0/forwarding", "0");
+    assert!(!repair());
+    // Sets are only checked regularly.
+    one.nft(&format!("flush set {table} uplinks"));
+    assert!(one.agent(Networks::restore));
+    assert_eq!(footprint(&one), before);
 }
 
 #[testing::needs(root, tools)]

@@ -1,0 +1,59 @@
+//! Restores what the node's network needs from its host, and reports what it cannot. `oci_network` has the list.
+
+use std::{collections::BTreeSet, net::Ipv4Addr, thread, time::Duration};
+
+use agent_member::journal::Journal;
+use oci_network::{Monitor, restore_docker_rules};
+
+use crate::runner::Containers;
+
+/// The kernel does not announce all changes, for example not those of timeouts.
+const CHECK_INTERVAL: Duration = Duration::from_secs(20);
+/// Limits the cost of a burst of changes, and of a program that keeps undoing the repair.
+const MIN_PAUSE: Duration = Duration::from_millis(200);
+
+/// Checks the host regularly and after each notification. Never returns.
+pub(super) fn run(containers: &Containers, journal: &Journal) {
+    let networks = &containers.networks;
+    let mut monitor = Monitor::new().inspect_err(|error| tracing::warn!("{error}")).ok();
+    // The first round covers any change that came before the monitor existed.
+    let mut has_seen_change = true;
+    let mut has_docker_failed = false;
+    let mut unlinked = BTreeSet::new();
+    loop {
+        let own = networks.restore();
+        journal.warn_while("the network of tasks is damaged", own.as_ref().err());
+        if let Ok(true) = own {
+            let text = "another program had removed covey's packet rules (nftables); they have been restored";
+            journal.node("rules_restored", text.to_string());
+        }
+        networks.restore_settings();
+
+        let docker = restore_docker_rules(has_seen_change || has_docker_failed);
+        has_docker_failed = docker.is_err();
+        journal.warn_while("Docker's firewall may drop the packets of tasks", docker.as_ref().err());
+        if let Ok(true) = docker {
+            let text = "Docker's chain DOCKER-USER lacked the rules for covey's tasks; they have been added";
+            journal.node("rules_restored", text.to_string());
+        }
+
+        // A run that is starting or ending lacks its link too, but not in two regular rounds.
+        if !has_seen_change {
+            let now = networks.unlinked().unwrap_or_default();
+            let advice = now.intersection(&unlinked).next().copied().map(restart_advice);
+            journal.warn_while("another program has deleted the network interface of a task", advice);
+            unlinked = now;
+        }
+
+        thread::sleep(MIN_PAUSE);
+        let seen = monitor.as_mut().and_then(|monitor| monitor.wait(CHECK_INTERVAL).ok());
+        if seen.is_none() {
+            thread::sleep(CHECK_INTERVAL);
+        }
+        has_seen_change = seen.unwrap_or(true);
+    }
+}
+
+fn restart_advice(address: Ipv4Addr) -> String {
+    format!("find the task at {address} with `covey task ls -o wide`, and run `covey restart TASK`")
+}
