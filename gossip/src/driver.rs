@@ -95,8 +95,21 @@ pub struct Driver {
 }
 
 enum DriverCommand {
+    AnnounceTo(SocketAddr),
     Leave,
     Stop,
+}
+
+/// Gives the membership thread the addresses of members that it has lost.
+#[derive(Clone)]
+pub struct Announcer(mpsc::UnboundedSender<DriverCommand>);
+
+impl Announcer {
+    /// Announces this node once at `addr`. Whoever listens there must prove with its certificate that it is a member.
+    pub fn announce_to(&self, addr: SocketAddr) {
+        // Sending fails only if the thread has already ended.
+        let _ = self.0.send(DriverCommand::AnnounceTo(addr));
+    }
 }
 
 /// Opens the port and starts the thread.
@@ -168,6 +181,11 @@ impl Driver {
         (changes, std::mem::replace(&mut self.incoming, mpsc::channel(1).1))
     }
 
+    /// Returns a handle that passes addresses to the thread.
+    pub fn announcer(&self) -> Announcer {
+        Announcer(self.commands.clone())
+    }
+
     /// Leaves the cell: tells the other members, and waits until they have been told.
     pub fn leave(self) {
         // Sending fails only if the thread has already ended.
@@ -232,6 +250,7 @@ impl MembershipLoop {
                 // Received messages are handled before timeouts, which could otherwise declare their senders dead.
                 biased;
                 command = commands.recv() => match command {
+                    Some(DriverCommand::AnnounceTo(addr)) => self.handle(Input::AnnounceTo(addr)),
                     Some(DriverCommand::Leave) => {
                         self.handle(Input::Leave);
                         sleep(LEAVE_DELAY).await;

@@ -59,6 +59,8 @@ pub enum Input {
     /// Addresses of current or former members, replacing any given earlier. Announcements are sent to them
     /// until one responds.
     Announce(Vec<SocketAddr>),
+    /// An operator says that a member is at this address. One announcement is sent there.
+    AnnounceTo(SocketAddr),
     /// Another member's `state()`.
     State(Vec<MemberState>),
     /// A datagram from a worker, whose claims about other members are trusted less.
@@ -229,6 +231,10 @@ impl Membership {
             Input::Announce(addrs) => {
                 self.seeds = addrs;
                 self.announce(now);
+            }
+            Input::AnnounceTo(addr) => {
+                // The caller repeats this until the member is alive.
+                let _ = self.call_foca(now, |foca, effects| foca.announce(Peer::unknown_at(addr), effects));
             }
             Input::State(seen) => self.apply_state(seen, now),
             Input::Supersede(later) if later.order() > self.me().order() && later.id == self.me().id => {

@@ -11,7 +11,7 @@ use api::EventRecord;
 use model::{
     error::Refusal,
     ids::{Activation, BadId, Generation, JobKey, TaskKey, Version},
-    job::{Band, Check, Health},
+    job::{Band, Check, Health, stack::Published},
     mirror::CopyReport,
     network::NodeNetwork,
     node::{FailureRecord, IndexVolumes},
@@ -429,6 +429,8 @@ pub enum Action {
     AwaitPorts {
         run: RunId,
         ports: Vec<u16>,
+        /// Tells the protocols of those ports that the job publishes.
+        published: Vec<Published>,
         needed: PortsNeeded,
     },
     /// Route new connections to the job's other tasks, because this run is about to stop. Send `Withdrawn`
@@ -487,6 +489,8 @@ pub struct StartRun {
     pub ports: BTreeMap<String, u16>,
     /// Whether the run continues with the writable layer that was kept for its copy, if the node still has that.
     pub keeps_files: bool,
+    /// Whether the last runs have all failed. The runner then verifies the image's layers.
+    pub keeps_failing: bool,
     pub devices: Vec<Device>,
     /// The alloc in which the task runs, and the alloc's CPU limit in thousandths of a core.
     pub alloc: Option<(CopyId, u64)>,

@@ -649,6 +649,9 @@ impl NodeCore {
 
 // What the runner needs to start a container, with its environment variables.
 
+/// After this many failures in a row, the node's copy of the image may be the cause.
+const MIN_FAILURES_TO_VERIFY: u32 = 2;
+
 impl NodeCore {
     /// The action that starts a task's current run.
     pub(crate) fn start_run(&self, copy: CopyId) -> Option<Action> {
@@ -666,6 +669,7 @@ impl NodeCore {
             address: task.record.address,
             ports: task.record.ports.clone(),
             keeps_files: task.keeps_files(),
+            keeps_failing: task.failures.max(task.record.failures) >= MIN_FAILURES_TO_VERIFY,
             devices: self.devices_of(task).cloned().collect(),
             alloc: task.alloc().map(|alloc| (alloc, self.cpu_quota(task))),
             main_run: self.main_task(task).and_then(Task::run_id),

@@ -6,6 +6,8 @@ use std::{
     io::{self, Write as _},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::Path,
+    thread::sleep,
+    time::{Duration, Instant},
 };
 
 use redb::{Builder, Database, DatabaseError};
@@ -16,6 +18,9 @@ use crate::reserved_file::{Reserve, ReservedFile};
 pub const DIRECTORY_MODE: u32 = 0o700;
 /// The mode of private files.
 pub const FILE_MODE: u32 = 0o600;
+/// How long to wait for the lock of a database. The previous agent, or a child that it has just forked, may still hold it.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Creates a directory, and its parents if they are missing.
 pub fn create_directory(path: &Path) -> io::Result<()> {
@@ -48,7 +53,7 @@ pub fn replace(path: &Path, content: &[u8], flush: Flush) -> io::Result<()> {
     fs::rename(temporary, path)
 }
 
-/// Opens a database with a small reserve of disk space, or creates an empty one.
+/// Opens a database with a small reserve of disk space, or creates an empty one. Waits briefly for its lock.
 pub fn open_database(builder: &Builder, path: &Path) -> Result<Database, DatabaseError> {
     open_database_with(builder, path, Reserve::SMALL)
 }
@@ -59,5 +64,33 @@ pub fn open_database_with(
     path: &Path,
     reserve: Reserve,
 ) -> Result<Database, DatabaseError> {
-    builder.create_with_backend(ReservedFile::new(open_file(path)?, reserve)?)
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    loop {
+        let file = ReservedFile::new(open_file(path)?, reserve);
+        match file.and_then(|file| builder.create_with_backend(file)) {
+            Err(DatabaseError::DatabaseAlreadyOpen) if Instant::now() < deadline => {
+                sleep(LOCK_RETRY_INTERVAL)
+            }
+            opened => return opened,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_database_is_opened_as_soon_as_its_lock_is_free() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("busy.redb");
+        let held = open_database(&Database::builder(), &path).unwrap();
+        let holder = std::thread::spawn(move || {
+            sleep(Duration::from_millis(200));
+            drop(held);
+        });
+        open_database(&Database::builder(), &path).unwrap();
+        holder.join().unwrap();
+    }
 }

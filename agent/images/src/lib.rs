@@ -21,6 +21,7 @@ mod seeds;
 mod serve;
 pub mod start;
 mod tenants;
+mod verify;
 mod workers;
 
 use std::{

@@ -171,7 +171,9 @@ impl NodeLoop {
                     self.runner.probe(run, check, health, port, good);
                 }
                 Action::StopProbes { run } => self.runner.unprobe(run),
-                Action::AwaitPorts { run, ports, needed } => self.runner.await_ports(run, ports, needed),
+                Action::AwaitPorts { run, ports, published, needed } => {
+                    self.runner.await_ports(run, ports, published, needed)
+                }
                 Action::SetSleepers(sleepers) => self.runner.set_sleepers(Arc::new(sleepers)),
                 Action::Withdraw { run, ports } => {
                     // The task must be gone from the published services before the withdrawal is confirmed.

@@ -36,7 +36,7 @@ use agent_member::{handles::node_handle::NodeHandle, journal::Journal, retry::Re
 use host::{clock, sync::locked};
 use model::{
     error::Refusal,
-    job::{Check, Health, Kind},
+    job::{Check, Health, Kind, stack::Published},
     resources::CPU,
     task::symptom::{Symptom, SymptomKind},
 };
@@ -396,7 +396,13 @@ impl Runner {
     }
 
     /// Waits until enough ports of a run are open.
-    pub fn await_ports(&mut self, run: RunId, ports: Vec<u16>, needed: PortsNeeded) {
+    pub fn await_ports(
+        &mut self,
+        run: RunId,
+        ports: Vec<u16>,
+        published: Vec<Published>,
+        needed: PortsNeeded,
+    ) {
         let node = self.node.clone();
         let addr = self.containers.address_of(run);
         let inits = self.inits.clone();
@@ -409,7 +415,7 @@ impl Runner {
             };
             let needs_port = !matches!(needed, PortsNeeded::OneThenNone);
             tokio::select! {
-                () = probe::until_open(addr, ports.clone(), needed, &pid, is_waking) => {}
+                () = probe::until_open(addr, ports.clone(), &published, needed, &pid, is_waking) => {}
                 () = listeners::watch(&ports, &pid, &explain), if needs_port => {}
             }
             explain(None);

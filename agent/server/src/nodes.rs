@@ -2,6 +2,7 @@
 
 mod leave;
 pub(crate) mod orphans;
+mod reach;
 pub(crate) mod roster;
 pub mod workers;
 

@@ -133,7 +133,8 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
             .map_err(|source| AgentError::Port { addr: config.listen, source })?;
     let (driver, addr) = driver(config, &identity, quic_socket, seeds.clone(), state.epoch)?;
     let peers = Peers::new(identity.node, driver.transport.clone(), driver.members.clone())
-        .with_suspects(driver.suspects.clone());
+        .with_suspects(driver.suspects.clone())
+        .with_announcer(driver.announcer());
     peers.remember(identity.node, addr);
     if let Err(error) = duplicate_node::remember(&dir, addr) {
         warnings.push(format!("{error}: a copy of this data directory may not be recognised"));

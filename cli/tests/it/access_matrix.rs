@@ -165,6 +165,7 @@ const CALLS: &str = r#"
 {"backups": {"restore_snapshot": {"part": {}}}}
 {"tasks": {"stop_here": {JOB}}}
 {"nodes": {"invite": {"address": "none"}}}
+{"nodes": {"reach_nodes": {"addresses": ["none"]}}}
 {"nodes": {"prune_node": {"node": "none"}}}
 {"nodes": {"set_log_level": {"node": "none", "level": "debug"}}}
 {"cell": {"show_upgrade": {}}}

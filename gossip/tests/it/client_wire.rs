@@ -325,6 +325,7 @@ fn about_the_cell() -> Vec<Call> {
         Call::from(calls::Trust { address: "n1:7411".into(), fingerprint: "ab".repeat(32), secret: None }),
         Call::from(calls::Resolve { verb: api::recovery::Resolution::Off, names: vec!["n1".into()] }),
         Call::from(calls::ShutDownNode {}),
+        Call::from(calls::ReachNodes { addresses: vec!["192.168.2.11:7411".into()] }),
         Call::from(calls::Invite { address: "203.0.113.7:7411".into() }),
         Call::from(calls::StopHere { job: name(), index: Some(2) }),
     ]

@@ -7,6 +7,7 @@
 //! DIR/layers/mount-points the lowest layer of each container (see `mount_points`)
 //! DIR/names/HEX.json      an image name with the digest of its manifest and the time it was set; HEX is the name's hash
 //! DIR/partial/HEX         the beginning of a large blob whose transfer was interrupted (see `incoming`)
+//! DIR/replaced/HEX/N/     a damaged copy of a layer, which running containers may still use (see `unpacked`)
 //! DIR/tmp/                incomplete files; emptied when the store is opened
 //! ```
 //! Everything outside of `tmp` and `partial` is complete: it was written in `tmp`, verified, flushed and renamed.
@@ -51,6 +52,7 @@ pub use self::collect::{Collected, StoredImage};
 pub use self::error::Error;
 pub use self::image::Image;
 pub(crate) use self::unpacked::ExistingLayer;
+pub use self::unpacked::Repair;
 
 /// An image store in a directory. The module documentation describes the layout.
 #[derive(Debug)]
@@ -114,6 +116,10 @@ impl Store {
 
     pub(crate) fn layers(&self) -> PathBuf {
         self.root.join("layers")
+    }
+
+    fn replaced(&self) -> PathBuf {
+        self.root.join("replaced")
     }
 
     fn names_dir(&self) -> PathBuf {

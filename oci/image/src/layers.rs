@@ -6,6 +6,7 @@
 
 mod apply;
 mod archive;
+mod damage;
 mod fault;
 mod path;
 mod stream;
@@ -24,6 +25,7 @@ pub use self::apply::has_high_owners;
 pub use self::fault::{Error, Fault};
 
 pub(crate) use self::archive::{Archive, Kind};
+pub(crate) use self::damage::find_damage;
 pub(crate) use self::stream::{Decompressed, is_compressed};
 
 /// Limits of an image. The defaults are far above real images, and far below what harms a machine.

@@ -5,7 +5,8 @@ use std::{fs, path::Path, sync::Barrier};
 use nix::mount::{MsFlags, mount};
 use oci_image::{
     binary::{Binary, image_from_binary},
-    content::{Error, Store},
+    cancellation::Cancellation,
+    content::{Error, Repair, Store},
     digest::Digest,
     layers::Limits,
     layout,
@@ -416,4 +417,45 @@ fn neither_small_files_nor_a_download_take_the_reserve_of_the_disk() {
         assert!(error.contains("of the disk that images may still use"), "{error}");
     }
     nix::mount::umount2(&content, nix::mount::MntFlags::MNT_DETACH).unwrap();
+}
+
+#[testing::needs(root)]
+#[test]
+fn damaged_layers_are_repaired_and_loading_does_that_too() {
+    let world = World::new();
+    let empty = world.content();
+    let tar = Tar::default()
+        .file("a/file", "first")
+        .file("a/file", "whole")
+        .symlink("link", "a/file")
+        .hard_link("same", "a/file")
+        .file(".wh.hidden", "");
+    let files = Image::new("web:1").layer(tar).files();
+    let digest = world.load(&files).unwrap().remove(0).digest;
+    let layer = world.store.ensure_unpacked(&digest).unwrap().remove(0);
+    let repair = || world.store.repair(&digest, Cancellation::NEVER).unwrap();
+    assert_eq!(repair(), []);
+
+    fs::write(layer.join("a/file"), "wrong").unwrap();
+    assert_eq!(repair(), [Repair::Unpacked { file: "a/file".into() }]);
+    assert_eq!(fs::read(layer.join("same")).unwrap(), b"whole");
+    for name in ["link", "same", "hidden"] {
+        fs::remove_file(layer.join(name)).unwrap();
+        world.load(&files).unwrap();
+        assert!(layer.join(name).symlink_metadata().is_ok(), "{name}");
+    }
+
+    let blob = *world.store.blobs_of(&digest).iter().find(|blob| !is_json(&world, blob)).unwrap();
+    fs::write(world.store.root().join("blobs/sha256").join(blob.hex()), "corrupt").unwrap();
+    assert_eq!(repair(), [Repair::BlobRemoved(blob)]);
+    assert_eq!(world.store.missing_blobs(&digest).unwrap().len(), 1);
+
+    world.store.remove(&reference("web:1")).unwrap();
+    world.store.collect(&[]).unwrap();
+    fs::remove_dir(world.store.root().join("replaced")).unwrap();
+    assert_eq!(world.content(), empty);
+}
+
+fn is_json(world: &World, blob: &Digest) -> bool {
+    fs::read(world.store.root().join("blobs/sha256").join(blob.hex())).unwrap().starts_with(b"{")
 }

@@ -141,6 +141,7 @@ impl Response for mirrors::VolumesVerified {}
 impl Response for monitoring::TaskMetrics {}
 impl Response for node::Left {}
 impl Response for node::Invited {}
+impl Response for node::Reached {}
 impl Response for node::LogLevelSet {}
 impl Response for node::Pruned {}
 impl Response for node::ShutDown {}

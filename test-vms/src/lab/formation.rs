@@ -135,6 +135,15 @@ impl Lab {
         machine.stop_if_ended(machine.wait_agent_ready())
     }
 
+    /// Starts the agent without the addresses of other nodes, as the package does.
+    ///
+    /// # Errors
+    /// Fails if the agent does not start.
+    pub fn start_agent_without_seeds(&self, host: &str) -> Result<()> {
+        self.start_agent_with(host, &[])?;
+        self.wait_agent_answers(host)
+    }
+
     /// Waits until the agent answers a request. It accepts connections earlier, and may still fail after
     /// that.
     ///

@@ -7,6 +7,7 @@ pub(crate) mod disk_hangs;
 pub(crate) mod former_voter;
 pub(crate) mod ledger_damaged;
 pub(crate) mod linearizable;
+pub(crate) mod new_addresses;
 pub(crate) mod node_crashed;
 pub(crate) mod one_way;
 pub(crate) mod placer_crashed;

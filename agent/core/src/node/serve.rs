@@ -117,7 +117,9 @@ impl NodeCore {
             (Some(_), None) => (all, PortsNeeded::OneThenNone),
             (Some(_), Some(service)) => awaited_in_stack(all, service),
         };
-        self.out.push(Action::AwaitPorts { run: copy.run(run.number), ports, needed });
+        let service = self.services.get(&record.spec.job);
+        let published = service.map(|service| service.published.clone()).unwrap_or_default();
+        self.out.push(Action::AwaitPorts { run: copy.run(run.number), ports, published, needed });
     }
 
     pub(crate) fn on_services_sent(&mut self, message: ServiceChanges) {
@@ -142,8 +144,13 @@ impl NodeCore {
         let before = self.services.clone();
         change(&mut self.feed, Arc::make_mut(&mut self.services));
         let publishes_others = |job: &JobKey| {
-            let old = before.get(job).map(|old| public_ports(old)).unwrap_or_default();
-            self.services.get(job).is_some_and(|new| new.stack.is_some() && old != public_ports(new))
+            let Some(new) = self.services.get(job) else { return false };
+            match new.stack {
+                Some(_) => {
+                    before.get(job).map(|old| public_ports(old)).unwrap_or_default() != public_ports(new)
+                }
+                None => before.get(job).map(|old| old.published.clone()).unwrap_or_default() != new.published,
+            }
         };
         let waiting = self.copies_where(|task| {
             task.is_running() && !task.ready() && publishes_others(&task.record.spec.job)

@@ -306,7 +306,9 @@ fn a_domain_without_a_proxy_is_a_problem() {
 fn a_lost_majority_names_the_recovery() {
     let mut cell = Cell::new(3);
     cell.without_placer(1);
-    assert_eq!(cell.survey().problems(ALL).items[0].fixes[1].command, "covey cell recover");
+    let problems = cell.survey().problems(ALL);
+    assert_eq!(problems.items[0].fixes[1].command, "covey node reach ADDRESSES");
+    assert_eq!(problems.items[0].fixes[2].command, "covey cell recover");
 }
 
 #[test]

@@ -13,6 +13,7 @@ use std::{
 use agent_core::cell::{allowance, worker_reports::Belief};
 pub use gossip::peer::Members;
 use gossip::{
+    driver::Announcer,
     frame::FrameError,
     peer::Peer,
     transport::{Call, ConnectError, Stream, StreamKind, Transport},
@@ -86,6 +87,7 @@ pub struct Peers {
     transport: Transport,
     members: watch::Receiver<Members>,
     suspects: watch::Receiver<BTreeSet<NodeId>>,
+    announcer: Option<Announcer>,
     /// The last addresses of nodes, for when they are not alive.
     last: Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>,
     /// The ledger, which says which nodes are workers.
@@ -100,6 +102,7 @@ impl Peers {
             transport,
             members,
             suspects: watch::channel(BTreeSet::new()).1,
+            announcer: None,
             last: Arc::default(),
             ledger: Arc::default(),
         }
@@ -108,6 +111,18 @@ impl Peers {
     /// Adds the live members that membership suspects. Without this, none is suspected.
     pub fn with_suspects(self, suspects: watch::Receiver<BTreeSet<NodeId>>) -> Peers {
         Peers { suspects, ..self }
+    }
+
+    /// Adds the way to membership. Without this, [`Peers::announce_to`] does nothing.
+    pub fn with_announcer(self, announcer: Announcer) -> Peers {
+        Peers { announcer: Some(announcer), ..self }
+    }
+
+    /// See [`Announcer::announce_to`].
+    pub fn announce_to(&self, addr: SocketAddr) {
+        if let Some(announcer) = &self.announcer {
+            announcer.announce_to(addr);
+        }
     }
 
     /// Makes this handle and all its clones look up node roles in `ledger`.

@@ -51,6 +51,8 @@ pub enum StoreError {
         "cannot open {path}: {source}. If it is damaged, move it away: the cell then places the node's tasks again"
     )]
     Open { path: PathBuf, source: redb::Error },
+    #[error("{path} is in use by another process; stop the other agent, or start this one again in a moment")]
+    Busy { path: PathBuf },
     #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: redb::Error },
     #[error("cannot write to {path}: {source}")]
@@ -139,7 +141,10 @@ impl Store {
         known: u64,
         stored: OnStored,
     ) -> Result<(Store, StoredState), StoreError> {
-        let mut db = open(path).map_err(|source| StoreError::Open { path: path.into(), source }.or_full())?;
+        let mut db = open(path).map_err(|source| match source {
+            redb::Error::DatabaseAlreadyOpen => StoreError::Busy { path: path.into() },
+            source => StoreError::Open { path: path.into(), source }.or_full(),
+        })?;
         let state = load(&db, known).and_then(|state| compact(path, &mut db).map(|()| state));
         let state = state.map_err(|source| StoreError::Read { path: path.into(), source }.or_full())?;
         let (jobs, inbox) = mpsc::channel();

@@ -13,7 +13,7 @@ use agent_core::event::PortsNeeded;
 use host::own_thread::in_own_thread;
 use model::{
     error::Refusal,
-    job::{Health, Probe, expand::expand},
+    job::{Health, Probe, expand::expand, stack::Published},
 };
 use oci::{
     attach::exec::{self, Exec},
@@ -239,14 +239,15 @@ fn last_line(output: &str) -> String {
     line.chars().take(MAX_SHOWN_CHARS).collect()
 }
 
-/// Waits until enough of these ports are open. If one port is enough, it may be a UDP port. `pid` returns the
-/// container's PID.
+/// Waits until enough of these ports are open. While all ports are needed, a published port must be open in each
+/// protocol in which it is published. Otherwise, either TCP or UDP is enough. `pid` returns the container's PID.
 ///
 /// The pause between attempts is a fraction of the elapsed time, so even a slow program is noticed soon after
 /// it starts listening. It stays short while clients wait for the task, which `is_waking` tells.
 pub(crate) async fn until_open(
     addr: Ipv4Addr,
     ports: Vec<u16>,
+    published: &[Published],
     needed: PortsNeeded,
     pid: impl Fn() -> Option<i32> + Sync,
     is_waking: impl Fn() -> bool + Sync,
@@ -261,9 +262,21 @@ pub(crate) async fn until_open(
             .await
             .is_ok_and(|stream| stream.is_ok())
     };
+    let receives = |port: u16| pid().is_some_and(|pid| has_udp_socket(pid, port));
     let all = async {
-        for port in &ports {
-            while !accepts(*port).await {
+        for &port in &ports {
+            let needs_udp = published.iter().any(|it| it.target == port && it.udp);
+            let needs_tcp = published.iter().any(|it| it.target == port && !it.udp);
+            loop {
+                let is_open = match (needs_tcp, needs_udp) {
+                    (true, true) => receives(port) && accepts(port).await,
+                    (true, false) => accepts(port).await,
+                    (false, true) => receives(port),
+                    (false, false) => accepts(port).await || receives(port),
+                };
+                if is_open {
+                    break;
+                }
                 pause(MAX_CONNECT_INTERVAL).await;
             }
         }
@@ -271,7 +284,7 @@ pub(crate) async fn until_open(
     let one = async {
         loop {
             for port in &ports {
-                if accepts(*port).await || pid().is_some_and(|pid| has_udp_socket(pid, *port)) {
+                if accepts(*port).await || receives(*port) {
                     return;
                 }
             }
@@ -357,6 +370,26 @@ mod tests {
             std::future::pending::<()>().await;
         });
         address
+    }
+
+    #[tokio::test]
+    async fn a_port_is_awaited_in_the_protocol_that_it_has() {
+        let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let udp_port = udp.local_addr().unwrap().port();
+        let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let tcp_port = tcp.local_addr().unwrap().port();
+        let published = |target, udp| Published { port: 1, udp, address: None, target };
+        let opens = async |published: &[Published], limit_ms: u64| {
+            let pid = || i32::try_from(std::process::id()).ok();
+            let ports = vec![udp_port, tcp_port];
+            let open =
+                until_open(Ipv4Addr::LOCALHOST, ports, published, PortsNeeded::AllThenOne, pid, || false);
+            timeout(Duration::from_millis(limit_ms), open).await.is_ok()
+        };
+        assert!(opens(&[], 5000).await);
+        assert!(opens(&[published(udp_port, true), published(tcp_port, false)], 5000).await);
+        assert!(!opens(&[published(udp_port, true), published(udp_port, false)], 100).await);
+        assert!(!opens(&[published(tcp_port, true)], 100).await);
     }
 
     const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";

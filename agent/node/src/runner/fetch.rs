@@ -58,6 +58,9 @@ impl Watched {
         let pinned = start.spec.pinned();
         let manifest = own_manifest(&start.spec.image, pinned).map_err(lasting)?;
         let mut all = vec![self.have_image(&images, &start.spec.image, pinned, manifest).await?];
+        if start.keeps_failing {
+            images.verify_soon(&start.spec.job.owner, &start.spec.image, manifest);
+        }
         // The files of a volume are the same on each architecture.
         for (name, digest) in Vec::from_iter(start.spec.container.images()) {
             if is_spent_seed(&self.containers, start, name) {

@@ -27,6 +27,7 @@ const WITHOUT_ROUTE: [&str; 21] = [
     "EndHttpKeys",
     "Trust",
     "Invite",
+    "ReachNodes",
     "ShutDownNode",
     "ForgetVolumes",
     "SetMirrorTarget",

@@ -7,7 +7,10 @@ use super::{
     Agent, Endpoints, Events, Render, Tasks, Upgrade, Wide, access, backups,
     cell::{self, freeze, recovery},
     jobs::{update, wait::Proceed},
-    nodes::{install::Invite, node_values::Capacity},
+    nodes::{
+        install::{Invite, Reach},
+        node_values::Capacity,
+    },
     observe::{alerts, sql, usage, whatif},
     tasks::attach,
 };
@@ -184,6 +187,8 @@ pub(crate) enum Node {
     Leave(cell::Leave),
     #[command(args = effect_options())]
     Invite(Invite),
+    #[command(args = effect_options())]
+    Reach(Reach),
     Agent(Box<Agent>),
 }
 

@@ -64,6 +64,7 @@ impl Effect {
             | Verb::Task(_)
             | Verb::Volume(Volume::Backup { .. } | Volume::RmFiles { .. })
             | Verb::Node(Node::Leave(_) | Node::Shutdown | Node::Prune { .. } | Node::LogLevel { .. })
+            | Verb::Node(Node::Reach(_))
             | Verb::Cell(Cell::Snapshot(Snapshot::Save(_)) | Cell::Rotate(_))
             | Verb::Cell(Cell::Recover(_)) => Effect::OnReturn,
             _ => Effect::Applied,

@@ -174,7 +174,9 @@ impl Store {
                     collected.blob_bytes += size;
                 }
             }
-            for (digest, path) in entries(&self.layers())? {
+            // This directory exists only after a repair.
+            let replaced = entries(&self.replaced()).unwrap_or_default();
+            for (digest, path) in entries(&self.layers())?.into_iter().chain(replaced) {
                 if garbage(&digest) {
                     let temp = self.temp();
                     fs::rename(&path, temp.path()).map_err(Error::io("remove the layer", &path))?;

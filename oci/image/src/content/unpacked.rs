@@ -13,10 +13,10 @@ use std::{
     time::Duration,
 };
 
-use rustix::fs::{XattrFlags, fgetxattr, fsetxattr, syncfs};
+use rustix::fs::{CWD, RenameFlags, XattrFlags, fgetxattr, fsetxattr, renameat_with, syncfs};
 
 use super::{
-    Error, Lease, Store,
+    Error, Lease, Store, TempPath,
     charges::Content,
     image::{self, Layer},
     sync_dir,
@@ -40,8 +40,17 @@ const DIFF_ID_ATTRIBUTE: &CStr = c"trusted.covey.diff_id";
 pub(crate) enum ExistingLayer {
     /// Verify the blob only if that has never been done.
     Trust,
-    /// Verify that the blob is this layer: the image is new, and its documents may be wrong.
+    /// Verify that the blob is this layer: the image is new, and its documents may be wrong. Also repair the layer.
     Compare,
+}
+
+/// What [`Store::repair`] has done about a damaged layer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Repair {
+    /// The layer was unpacked again. `file` is one of its files that were wrong.
+    Unpacked { file: String },
+    /// The blob was corrupt. The image has to be fetched again, and then repaired once more.
+    BlobRemoved(Digest),
 }
 
 impl Store {
@@ -137,7 +146,9 @@ impl Store {
                 left.entries -= size.entries;
                 lease.created(&layer.chain_id);
                 drop(claim);
-            } else if unpacked == ExistingLayer::Compare || !self.is_verified(&layer.expected) {
+            } else if unpacked == ExistingLayer::Compare {
+                self.repair_layer(layer, &paths, &limits, progress)?;
+            } else if !self.is_verified(&layer.expected) {
                 // The layer exists: verify that the blob has the same content.
                 let blob = self.open_blob("layer", &layer.expected.blob)?;
                 layers::verify(blob, &layer.expected, &limits, progress)?;
@@ -148,6 +159,68 @@ impl Store {
             paths.insert(0, path);
         }
         Ok(paths)
+    }
+
+    /// Compares the unpacked layers of an image with their blobs, and replaces those that differ. This reads all blobs
+    /// and files. Running containers keep the files that they have.
+    pub fn repair(&self, digest: &Digest, cancellation: Cancellation) -> Result<Vec<Repair>, Error> {
+        let limits = Limits { cancellation, ..self.limits.clone() };
+        let mut lease = self.lease();
+        lease.pin(digest);
+        let (manifest, config, _) = self.documents(digest)?;
+        let mut repairs = Vec::new();
+        let mut below = Vec::new();
+        for layer in image::layers(manifest, &config) {
+            let blob = layer.expected.blob;
+            match self.repair_layer(&layer, &below, &limits, &mut |_| {}) {
+                Ok(repair) => repairs.extend(repair),
+                Err(Error::Layer(_))
+                    if limits.cancellation.check().is_ok()
+                        && !self.has_whole_blob(&blob, layer.expected.size)? =>
+                {
+                    let path = self.blob_path(&blob);
+                    fs::remove_file(&path).map_err(Error::io("remove the corrupt blob", &path))?;
+                    repairs.push(Repair::BlobRemoved(blob));
+                }
+                Err(error) => return Err(error),
+            }
+            below.insert(0, self.layer_path(&layer.chain_id));
+        }
+        Ok(repairs)
+    }
+
+    /// Verifies a layer's blob, and unpacks it again if the unpacked layer differs from it.
+    fn repair_layer(
+        &self,
+        layer: &Layer,
+        below: &[PathBuf],
+        limits: &Limits,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Option<Repair>, Error> {
+        let path = self.layer_path(&layer.chain_id);
+        let blob = || self.open_blob("layer", &layer.expected.blob);
+        let damaged = layers::find_damage(blob()?, &layer.expected, &path, limits, progress)?;
+        self.mark_verified(&layer.expected);
+        if damaged.is_empty() {
+            return Ok(None);
+        }
+        let (fresh, _) = self.unpack_to_temp(layer, below, limits, &mut |_| {})?;
+        // Even a fresh copy differs from an entry that later ones have changed, for example by replacing its directory.
+        let overridden = layers::find_damage(blob()?, &layer.expected, fresh.path(), limits, &mut |_| {})?;
+        let Some(file) = damaged.difference(&overridden).next() else { return Ok(None) };
+
+        // Mounts refer to the directory, not to its name. It is kept for them until the layer is collected.
+        let copies = self.replaced().join(layer.chain_id.hex());
+        fs::create_dir_all(&copies).map_err(Error::io("make the directory", &copies))?;
+        let mut aside = copies.join(sys::os::now_ms().to_string());
+        aside.set_extension(fresh.path().file_name().unwrap_or_default());
+        fs::rename(fresh.path(), &aside).map_err(Error::io("rename the layer to", &aside))?;
+        renameat_with(CWD, &aside, CWD, &path, RenameFlags::EXCHANGE)
+            .map_err(|errno| Error::io("replace the layer", &path)(errno.into()))?;
+        sync_dir(&self.layers())?;
+        let file = String::from_utf8_lossy(file).into_owned();
+        tracing::warn!("unpacked the layer {} again, because {file:?} was damaged", layer.expected.blob);
+        Ok(Some(Repair::Unpacked { file }))
     }
 
     pub(crate) fn layer_path(&self, chain_id: &Digest) -> PathBuf {
@@ -176,6 +249,20 @@ impl Store {
         left: &Limits,
         progress: &mut dyn FnMut(u64),
     ) -> Result<LayerSize, Error> {
+        let (temp, size) = self.unpack_to_temp(layer, below, left, progress)?;
+        let path = self.layer_path(&layer.chain_id);
+        fs::rename(temp.path(), &path).map_err(Error::io("rename the layer to", &path))?;
+        sync_dir(&self.layers())?;
+        Ok(size)
+    }
+
+    fn unpack_to_temp(
+        &self,
+        layer: &Layer,
+        below: &[PathBuf],
+        left: &Limits,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<(TempPath, LayerSize), Error> {
         let blob = self.open_blob("layer", &layer.expected.blob)?;
         let temp = self.temp();
         let room = disk::room(&self.layers()).unwrap_or(u64::MAX);
@@ -193,10 +280,7 @@ impl Store {
         // One flush of the file system for all files of the layer, before it gets its final name.
         let dir = File::open(temp.path()).map_err(Error::io("open", temp.path()))?;
         syncfs(&dir).map_err(|errno| Error::io("flush the layer", temp.path())(errno.into()))?;
-        let path = self.layer_path(&layer.chain_id);
-        fs::rename(temp.path(), &path).map_err(Error::io("rename the layer to", &path))?;
-        sync_dir(&self.layers())?;
-        Ok(size)
+        Ok((temp, size))
     }
 }
 

@@ -19,10 +19,10 @@ use super::{Limits, path};
 use crate::accounts::INODE_BYTES;
 use crate::writeback::Writeback;
 
-const WHITEOUT: &[u8] = b".wh.";
+pub(super) const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// Prefix of the other names that AUFS reserves. They are not part of the image.
-const AUFS_PREFIX: &[u8] = b".wh..wh.";
+pub(super) const AUFS_PREFIX: &[u8] = b".wh..wh.";
 /// Maximum memory for the paths of directories until their times are set.
 const MAX_DIRECTORY_PATHS_BYTES: usize = 64 << 20;
 /// The content that the charge for an entry covers. The rest pays for the unused part of the last block.

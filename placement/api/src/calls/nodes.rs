@@ -14,12 +14,12 @@ use super::{
 use crate::{
     WhatIfCall,
     access::{Audited, Need, Verb},
-    bounds::{Bounded, Checked, LABELS, MAX_NAME, MAX_REGISTRY, fixed_size},
+    bounds::{Bounded, Checked, LABELS, MAX_NAME, MAX_REGISTRY, NODE_NAMES, fixed_size},
     documents::{
         List,
         node::{
-            Drained, Invited, Labelled, Left, LogLevel, LogLevelSet, Node, Pruned, Removed, RoleChanged,
-            ShutDown,
+            Drained, Invited, Labelled, Left, LogLevel, LogLevelSet, Node, Pruned, Reached, Removed,
+            RoleChanged, ShutDown,
         },
     },
     observe::summary::NodeOverview,
@@ -57,6 +57,17 @@ calls! {
         route: Direct,
         verb: Verb::new("node invite", Need::Admin, Audited::AtStart),
         action: |call, action| action.with(&call.address),
+    }
+
+    /// Contacts members at their new addresses. The response comes when all have answered. It needs no placer.
+    pub struct ReachNodes {
+        /// Each is `HOST:PORT`.
+        addresses: Vec<String> [NODE_NAMES],
+    } -> Reached {
+        route: Direct,
+        verb: Verb::new("node reach", Need::Admin, Audited::AtStart),
+        action: |call, action| action.each("", &call.addresses),
+        on_worker: |_| true,
     }
 
     /// Sets labels of a node. A label without a value is removed.

@@ -275,6 +275,14 @@ pub struct Invited {
     pub addr: String,
 }
 
+/// The output of `covey node reach`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Reached {
+    /// The node at each address.
+    pub nodes: Vec<Invited>,
+}
+
 /// The output of `covey node prune`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -65,7 +65,7 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Problem>) {
             broken(ProblemKind::NotAnswering, vec![name.clone()], text, means, hint)
         } else {
             let hint = format!(
-                "start its agent or repair its network; if it never comes back: covey node rm {name}"
+                "start its agent or repair its network; if it has a new address: `covey node reach ADDRESS`; if it never comes back: covey node rm {name}"
             );
             broken(ProblemKind::Gone, vec![name.clone()], format!("{name} is gone: no node reaches it"), moves, &hint)
         });

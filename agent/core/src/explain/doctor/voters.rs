@@ -24,7 +24,9 @@ pub(crate) fn without_placer(answering: usize, all: usize, silent: Vec<String>) 
     let means = "running tasks continue, but the cell accepts no changes and places no tasks";
     let hint = match kind {
         ProblemKind::NoPlacer => "check again in a moment; if it persists, check the voters' logs",
-        _ => "bring back voters until a majority answers; if they are lost: covey cell recover",
+        _ => {
+            "bring back voters until a majority answers; if they have new addresses: `covey node reach ADDRESSES`; if they are lost: covey cell recover"
+        }
     };
     broken(kind, silent, text, means, hint)
 }
@@ -59,7 +61,9 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Problem>) {
             false if away.iter().all(|node| facts.clock_conflicts.contains(node)) => {
                 "set the clock of its machine"
             }
-            false => "start its agent again, or add a node; if it never comes back: covey node rm NAME",
+            false => {
+                "start its agent again, or add a node; if it has a new address: `covey node reach ADDRESS`; if it never comes back: covey node rm NAME"
+            }
         };
         found.push(note(ProblemKind::VoterAway, facts.names(away), text, &means, hint));
     } else if voters.len() < target {

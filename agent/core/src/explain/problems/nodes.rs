@@ -132,6 +132,7 @@ impl Cell<'_> {
         let mut found = Found::about(subject.into(), problem);
         found.fix("covey cell doctor", "shows which voters to bring back, and why they do not answer");
         if lacks_majority {
+            found.fix("covey node reach ADDRESSES", "if the other nodes have new addresses");
             found.fix("covey cell recover", "on a remaining voter, and only if the others never come back");
         }
         // Only a placer can tell a task that waits from one that runs on a silent node.
@@ -179,6 +180,7 @@ impl Cell<'_> {
                     format!("covey report events --about {name}"),
                     "shows what happened; check its power, network and agent",
                 );
+                found.fix("covey node reach ADDRESS", "if it has a new address");
                 found.fix(format!("covey node rm {name}"), "only if it never comes back");
             }
             _ => found.fix(

@@ -19,7 +19,8 @@ const KINDS: &str = "\
     file_system_repaired sleeping waking woke \
     io_throttled io_restored \
     disk_well duplicate_node evicted exited failed fetched file_changed gate_failed gave_way healthy held \
-    image_copied image_kept image_loaded image_mismatch image_pulled image_removed image_resolved image_superseded \
+    image_copied image_damaged \
+    image_kept image_loaded image_mismatch image_pulled image_removed image_resolved image_superseded \
     images_collected initializing killed leased ledger_behind log_lost logs_deleted moved names_restored \
     new_authority no_notice node_alive node_avoided node_gone node_described worker_refused not_changed not_ready \
     oom_kill orphans_ended over_disk placer placer_failed port_busy preempted readopted ready recovered refused \

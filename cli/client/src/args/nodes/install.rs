@@ -1,4 +1,4 @@
-//! `covey init`, `covey join` and `covey node invite`.
+//! `covey init`, `covey join`, `covey node invite` and `covey node reach`.
 
 use std::{
     net::{Ipv6Addr, SocketAddr},
@@ -140,6 +140,19 @@ pub(crate) struct Invite {
     /// Public address of the new machine (default port 7411)
     #[arg(value_name = "HOST[:PORT]", value_parser = host)]
     pub(crate) address: HostPort,
+}
+
+/// Tell this node the new addresses of other nodes, if they have lost each other
+///
+/// A node whose address changes finds the others by itself. Use this command if all addresses have changed at once,
+/// for example with a new router. Run it on one node, with the addresses of all others. It needs no placer, and
+/// accepts only nodes with a certificate of this cell.
+#[derive(Debug, Args)]
+#[command(after_help = "Example: covey node reach 192.168.2.11 192.168.2.12")]
+pub(crate) struct Reach {
+    /// New addresses of the other nodes (default port 7411)
+    #[arg(value_name = "HOST[:PORT]", value_parser = host, required = true)]
+    pub(crate) addresses: Vec<HostPort>,
 }
 
 fn host(text: &str) -> Result<HostPort, String> {

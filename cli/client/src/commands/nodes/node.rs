@@ -3,12 +3,16 @@
 use api::{
     calls::{self, WorkerChange},
     documents::node::{
-        Invited, Labelled, Left, LogLevel, LogLevelSet, Orphan, Pruned, Removed, RoleChanged, ShutDown,
+        Invited, Labelled, Left, LogLevel, LogLevelSet, Orphan, Pruned, Reached, Removed, RoleChanged,
+        ShutDown,
     },
 };
 
 use crate::{
-    args::{cell, nodes::install::Invite},
+    args::{
+        cell,
+        nodes::install::{Invite, Reach},
+    },
     failure::Failure,
     output::{amounts, counted, pairs, printable},
     session::Session,
@@ -25,6 +29,16 @@ pub(crate) async fn invite(args: Invite, session: &Session) -> Result<(), Failur
         session.ask_with_progress(calls::Invite { address: args.address.to_string() }, progress).await?;
     session.out.print(&done, |done: &Invited| {
         format!("{} is a node of the cell, at {}", printable(&done.name), printable(&done.addr))
+    })
+}
+
+pub(crate) async fn reach(args: Reach, session: &Session) -> Result<(), Failure> {
+    let addresses = args.addresses.iter().map(ToString::to_string).collect();
+    let progress = |_: &str, _: u64, _: u64| {};
+    let done = session.ask_with_progress(calls::ReachNodes { addresses }, progress).await?;
+    session.out.print(&done, |done: &Reached| {
+        let line = |node: &Invited| format!("{} is at {}", printable(&node.name), printable(&node.addr));
+        done.nodes.iter().map(line).collect::<Vec<_>>().join("\n")
     })
 }
 
