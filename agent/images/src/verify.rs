@@ -18,7 +18,9 @@ impl Images {
     /// Verifies and repairs an image in the background, unless that was done recently. Later starts use the result.
     /// Only `owner` and the admins see the events.
     pub fn verify_soon(&self, owner: &str, name: &str, digest: Digest) {
-        tokio::spawn(self.clone().verify_layers(owner.to_owned(), name.to_owned(), digest));
+        if self.inner.store.is_unpacked(&digest) {
+            tokio::spawn(self.clone().verify_layers(owner.to_owned(), name.to_owned(), digest));
+        }
     }
 
     async fn verify_layers(self, owner: String, name: String, digest: Digest) {

@@ -64,7 +64,13 @@ impl Watched {
         released: Option<oneshot::Receiver<()>>,
     ) {
         let owner = start.spec.job.owner.clone();
+        let image = start.spec.image.clone();
+        let manifest = agent_images::own_manifest(&image, start.spec.pinned()).ok();
         if let Err(mut failure) = self.run_to_end(start, called_off, released).await {
+            // Such a start is retried late or never, and a missing program may be a damaged layer.
+            if let Some(manifest) = manifest.filter(|_| failure.fault == Fault::Job) {
+                self.containers.storage.images.verify_soon(&owner, &image, manifest);
+            }
             if failure.fault != Fault::Job {
                 failure = self.containers.blame_full_pool(&owner, &failure.why).unwrap_or(failure);
             }

@@ -1,7 +1,7 @@
 //! A task is ready as soon as its UDP port is open. Needs root.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     net::{TcpListener, UdpSocket},
     thread,
     time::{Duration, Instant},
@@ -17,10 +17,13 @@ fn a_udp_port_does_not_delay_readiness() {
     let node = Node::start("cpu=2,memory=1GiB");
     for (name, ports) in [("udp", "[7001]"), ("mixed", "[7001, 7002]")] {
         let begun = Instant::now();
-        node.run(&format!(
+        let file = node.dir.path().join("job.toml");
+        let job = format!(
             "name = '{name}'\n[task]\nimage = 'file:///bin/busybox'\ncommand = ['/busybox', 'sleep', '999']\n\
              ports = {ports}\ngrace = '100ms'\n"
-        ));
+        );
+        fs::write(&file, job).unwrap();
+        assert!(node.covey(&["run", file.to_str().unwrap()]).status.success());
         let task = format!("{name}/0");
         let started = node.until(&task, |task| task["pid"].is_u64());
         assert_eq!(started["state"], "starting");

@@ -12,7 +12,7 @@ fn one_command_heals_a_cell_whose_nodes_all_have_new_addresses() {
         cell.start_agent_without_seeds(host).unwrap();
     }
     let advice = cell.run_script("h1", "covey cell doctor 2>&1 || true");
-    let reach = advice.find("covey node reach").expect(&advice);
+    let reach = advice.find("covey node reach").unwrap_or_else(|| panic!("{advice}"));
     for destructive in ["covey node rm", "covey cell recover"] {
         assert!(advice.find(destructive).is_none_or(|at| reach < at), "{advice}");
     }
