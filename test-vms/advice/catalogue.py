@@ -1,0 +1,47 @@
+"""The three ways to enter a cause in the catalogue. The files in `kinds` import them."""
+
+from dataclasses import dataclass, field
+from typing import Callable
+
+
+@dataclass
+class Entry:
+    # A `ProblemKind` in snake case, or `kind/cause`. A cause with several fixes has an entry for each.
+    kind: str
+    # Sentences for the book.
+    cause: str
+    fix: str
+    # Exactly one of the next three is set.
+    function: Callable | None = None
+    test: str | None = None
+    reason: str | None = None
+    hosts: int = 1
+    lab_options: list[str] = field(default_factory=list)
+    config: str = ""
+
+
+ENTRIES = []
+
+
+def kind(name, *, cause, fix, hosts=1, lab_options=(), config="", fresh=True):
+    """Decorates a function that gets a `Cell`, plants the fault and follows the advice.
+
+    `lab_options` go to `covey-lab up`, and `config` is the TOML configuration of all agents.
+    Each entry gets a new lab, whatever `fresh` says, since that is faster than cleaning one.
+    """
+
+    def register(function):
+        ENTRIES.append(Entry(name, cause, fix, function=function, hosts=hosts, lab_options=list(lab_options), config=config))
+        return function
+
+    return register
+
+
+def tested_by(name, *, cause, fix, test):
+    """`test` is `PATH.rs::FUNCTION`, from the root of the repository. It plants the fault, follows the fix and sees the problem go away."""
+    ENTRIES.append(Entry(name, cause, fix, test=test))
+
+
+def cannot_plant(name, *, cause, fix, reason):
+    """For a cause that no lab and no simulation can plant."""
+    ENTRIES.append(Entry(name, cause, fix, reason=reason))
