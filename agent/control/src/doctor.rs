@@ -1,6 +1,7 @@
 //! `covey cell doctor`: each node examines itself and its connections to other nodes. The node that received the
 //! request merges the findings.
 
+mod jobs;
 pub(crate) mod self_check;
 pub mod tolerance;
 
@@ -209,6 +210,7 @@ pub(crate) async fn examine_with(
     // This comes after the pings, which may have opened paths.
     let mesh = examine_mesh(examiner, peers.iter().map(|reach| reach.node).collect()).await;
     let oom_killed = examiner.node.read(|core| core.oom_killed()).await.unwrap_or_default();
+    let job_issues = jobs::issues(examiner).await;
     let mut warnings = examiner.journal.warnings();
     warnings.extend(examiner.node.read(|core| core.busy_ports_warning()).await.flatten());
     warnings.extend(examiner.node.read(|core| core.failed_writes_warning()).await.flatten());
@@ -256,6 +258,7 @@ pub(crate) async fn examine_with(
         warnings,
         tenant_limits: examiner.journal.tenant_limits(),
         oom_killed,
+        job_issues,
         missed_backups: examiner.backups.statuses.missed(),
         peers,
         removed: examiner.identity.identity().removed.is_some(),

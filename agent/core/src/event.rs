@@ -279,6 +279,8 @@ pub enum RunEvent {
     Listening,
     /// Tells users why the run has not become ready so far. `None` withdraws the explanation.
     NotReadyYet(Option<Box<Symptom>>),
+    /// Whether a run that need not open a port has opened one.
+    UsesPorts(bool),
     /// New connections are no longer routed to the container. Sent in response to `Withdraw`.
     Withdrawn,
 }

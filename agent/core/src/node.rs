@@ -140,6 +140,8 @@ pub struct NodeCore {
     /// Resource pressure by band.
     band_pressure: BTreeMap<Band, ResourcePressure>,
     slowness: SlownessDetector<RunId>,
+    /// The jobs whose last stop ended in SIGKILL, each with the grace period that was too short.
+    killed: BTreeMap<JobKey, u64>,
     /// Usage history of the node's jobs.
     history: History,
     /// All services of the cell, as the placer sent them.
@@ -185,6 +187,7 @@ impl NodeCore {
             vacancies: BTreeMap::new(),
             band_pressure: BTreeMap::new(),
             slowness: SlownessDetector::default(),
+            killed: BTreeMap::new(),
             history: History::default(),
             services: Arc::new(std::mem::take(&mut config.services)),
             feed: Feed::default(),

@@ -167,8 +167,9 @@ fn has_translation(task: &Why) -> bool {
 /// Returns the job of a problem whose cause or fixes have a translation.
 fn job_to_reword(problem: &Problem) -> Option<JobKey> {
     let job = JobKey { owner: problem.owner.clone()?, name: problem.job.clone()? };
-    (has_job_words(&problem.cause) || problem.fixes.iter().any(|fix| has_job_words(&fix.command)))
-        .then_some(job)
+    (has_job_words(&problem.cause)
+        || problem.fixes.iter().any(|fix| has_job_words(&fix.command) || has_job_words(&fix.text)))
+    .then_some(job)
 }
 
 impl ReadHandler for calls::Predict {

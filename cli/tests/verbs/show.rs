@@ -107,8 +107,7 @@ fn why_says_what_keeps_others_from_a_jobs_name() {
     let answer = json!({"items": [task], "names": [problem], "update": update});
     let fake = FakeAgent::new(move |_, _| vec![item(answer.clone()), end()]);
     let said = fake.covey(&["why", "web"]).out;
-    let wanted =
-        "all tasks run\nno port of web has a number\n    give it one\nnote: version 2 was rolled back\n";
+    let wanted = "all tasks run, but:\nno port of web has a number\n    give it one\nnote: version 2 was rolled back\n";
     assert_eq!(said, wanted);
 }
 

@@ -24,6 +24,16 @@ pub struct DiskForecast {
     pub grower: Option<String>,
 }
 
+/// What a node knows about a job, beyond the reports of its tasks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum JobIssue {
+    /// A volume that has a `size` and is not mirrored is filling up.
+    VolumeUse { job: JobKey, index: u32, name: String, used_percent: u8 },
+    /// The job's last stop on this node ended in SIGKILL, and its grace period is still the same.
+    Killed { job: JobKey, grace_ms: u64 },
+}
+
 /// The diagnosis of one node.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -95,6 +105,8 @@ pub struct NodeDiagnosis {
     pub oom_killed: Vec<OomKilled>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed_backups: Vec<crate::backups::MissedBackup>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub job_issues: Vec<JobIssue>,
     /// The limits that tenants have recently reached on the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenant_limits: Vec<ReachedLimit>,

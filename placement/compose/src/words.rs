@@ -33,6 +33,7 @@ const KEYS: &[(&str, &[&str])] = &[
     ("task.ready.interval", &["healthcheck.interval"]),
     ("task.ready.timeout", &["healthcheck.timeout"]),
     ("task.ready", &["healthcheck"]),
+    ("task.image_check.timeout", &["healthcheck.timeout"]),
     ("task.image_check", &["healthcheck"]),
     ("publish", &["ports"]),
     ("networks", &["networks"]),

@@ -8,8 +8,8 @@ use serde_json::Value;
 use crate::blame::refused_key;
 
 /// What marks a status text that has a translation.
-const JOB_WORDS: [&str; 5] =
-    ["covey set ", "memory: needs ", "cpu: needs ", "`max_per`", "`max_unavailable`"];
+const JOB_WORDS: [&str; 6] =
+    ["covey set ", "the job's file", "memory: needs ", "cpu: needs ", "`max_per`", "`max_unavailable`"];
 
 /// Whether a status text is worth the conversion of its stack.
 pub fn has_job_words(text: &str) -> bool {
@@ -27,8 +27,11 @@ pub fn reword_status(text: &mut String, job: &Job) {
 pub fn reword_job(why: &mut WhyJob, job: &Job) {
     why.list.items.iter_mut().for_each(|task| reword_task(task, job));
     why.diagnoses.iter_mut().for_each(|diagnosis| reword_diagnosis(diagnosis, job));
-    for problem in why.names.iter_mut().flatten().filter(|problem| problem.hint.contains("ports = [")) {
-        problem.hint = format!("write the port that the program uses in {}", job.locate_key("task.ports"));
+    for problem in why.names.iter_mut().flatten() {
+        problem.hint = match problem.hint.contains("ports = [") {
+            true => format!("write the port that the program uses in {}", job.locate_key("task.ports")),
+            false => job.reword(&problem.hint),
+        };
     }
 }
 

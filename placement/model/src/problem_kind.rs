@@ -37,7 +37,7 @@ pub enum ProblemKind {
     VolumeDegraded,
     /// Mirrored volumes lack acknowledged writes, and the copy that has them was set aside.
     VolumeDiverged,
-    /// Mirrored volumes are at least 80 % full.
+    /// Volumes with a size are at least 80 % full.
     VolumeFull,
     /// An update has failed, and was halted or rolled back.
     UpdateFailed,
@@ -87,6 +87,8 @@ pub enum ProblemKind {
     NoIoWeights,
     Orphans,
     OomKills,
+    /// A task did not end within its grace period. The topic is the job.
+    Killed,
     Retrying,
     Warning,
     Worker,

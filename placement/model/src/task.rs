@@ -318,6 +318,9 @@ pub struct Report {
     /// Whether the task uses its node's network, so that its `ports` are ports of the node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host_network: bool,
+    /// The task need not open a port, and has opened none. It is a worker whose image exposes a port, for example.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_ports: bool,
     /// Set if the task shares GPUs with its owner's stacks. Lists the paths of its GPUs once it has them.
     pub shared_gpus: Option<Vec<String>>,
     /// The task's address, which it has from its admission on. `None` without a private network.
@@ -439,6 +442,7 @@ impl Report {
             alloc: spec.alloc.clone(),
             gang: spec.gang_report(gang::GangPhase::Preparing),
             host_network: spec.container.network.is_host(),
+            ignores_ports: false,
             shared_gpus: spec.gpu_pool().map(|_| Vec::new()),
             ..Report::default()
         }

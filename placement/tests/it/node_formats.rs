@@ -47,6 +47,7 @@ fn what_a_node_is_given_and_reports() {
         pid: Some(4711),
         ports: [("http".to_string(), 20001)].into(),
         host_network: false,
+        ignores_ports: false,
         shared_gpus: None,
         address: None,
         other_address: None,

@@ -1,5 +1,6 @@
 //! Finds the cause of a job's failures, and the commands that help.
 
+pub(super) mod checks;
 mod corrections;
 mod pulls;
 
@@ -165,7 +166,7 @@ impl Case<'_> {
         let remembered = nodes
             .flat_map(|info| &info.failures)
             .filter(|failure| failure.key == row.key && !failure.reclaimed && !failure.external)
-            .filter(|failure| is_current(failure, self.wanted))
+            .filter(|failure| is_current(failure, self.wanted) && failure.version >= copy.version)
             .max_by_key(|failure| failure.generation);
         match remembered {
             Some(failure) => failure.symptom.as_deref().map(evidence),
@@ -175,7 +176,7 @@ impl Case<'_> {
     }
 
     fn of_update(&self) -> Option<Evidence> {
-        let update = self.record.update.as_ref()?;
+        let update = self.record.update.as_ref().filter(|update| !is_superseded(self.record, update.to))?;
         let stage = match update.state {
             UpdateState::Back => FailureStage::RolledBack,
             UpdateState::Halted => FailureStage::Updating,
@@ -215,8 +216,19 @@ impl Case<'_> {
         if let Some(correction) = correction.filter(|_| !job.overrides.contains_key(&evidence.index)) {
             fixes.push(self.apply(evidence, correction, failed.document.value()));
         }
+        let is_settable = evidence.stage != FailureStage::RolledBack
+            && self.record.run.is_none()
+            && !job.overrides.contains_key(&evidence.index);
+        fixes.extend(checks::longer_timeout(
+            &evidence.symptom,
+            &evidence.cause,
+            job.template(evidence.index),
+            &failed.document.value(),
+            is_settable.then_some(self.name.as_str()),
+        ));
         // If the failing version has worked too, the cause lies elsewhere, for example in its data.
-        let rollback = self.rollback(evidence).filter(|_| !failed.passed);
+        let rollback =
+            self.rollback(evidence).filter(|_| !failed.passed && !self.needs_same_image(evidence, failed));
         // A worker could name any image.
         if let SymptomKind::FailedPull { image, failure } = &evidence.symptom
             && job.images().contains(image.as_str())
@@ -229,6 +241,11 @@ impl Case<'_> {
             fixes.retain(|fix| rollback.is_none() || fix.cost < ADVICE_COST);
         }
         fixes.extend(rollback);
+        let lacks_program = evidence.output.as_deref().is_some_and(checks::lacks_program);
+        if lacks_program {
+            let text = checks::ADD_PROGRAM.to_owned();
+            fixes.push(Fix { command: String::new(), text, cost: ADVICE_COST });
+        }
         if fixes.is_empty() || evidence.symptom == SymptomKind::OnlyLocalhost {
             fixes.push(self.advice(evidence, row, &job));
         }
@@ -280,6 +297,14 @@ impl Case<'_> {
     fn working_version(&self, evidence: &Evidence) -> Option<&VersionRecord> {
         let mut newest_first = self.record.versions.iter().rev().filter(|_| !self.record.is_batch());
         newest_first.find(|it| it.version < evidence.version && it.passed && it.went_back.is_none())
+    }
+
+    /// Whether the version that has worked needs the very image that cannot be pulled.
+    fn needs_same_image(&self, evidence: &Evidence, failed: &VersionRecord) -> bool {
+        let SymptomKind::FailedPull { image, .. } = &evidence.symptom else { return false };
+        let digest = failed.images.get(image);
+        self.working_version(evidence)
+            .is_some_and(|working| working.images.values().any(|it| Some(it) == digest))
     }
 
     fn had_more_memory(&self, evidence: &Evidence, failed: &Job) -> bool {
@@ -349,14 +374,6 @@ impl Case<'_> {
         let has_finished =
             evidence.stage == FailureStage::Current && row.exit.as_ref().is_some_and(|exit| exit.success());
         let name = &self.name;
-        // A shell exits with code 127 if it cannot find a program.
-        let cannot_run =
-            |output: &String| output.contains("` exited with code 127") || output.contains("` was not run");
-        if evidence.output.as_ref().is_some_and(cannot_run) {
-            let text =
-                "make the check use a program that the image has, or add the program to the image".to_owned();
-            return Fix { command: String::new(), text, cost: ADVICE_COST };
-        }
         let (command, text) = match evidence.symptom {
             SymptomKind::OnlyLocalhost => (String::new(), "make the program listen on 0.0.0.0"),
             _ if evidence.stage == FailureStage::RolledBack => (
@@ -391,6 +408,11 @@ impl Case<'_> {
         }
         Fix { command, text, cost: ADVICE_COST }
     }
+}
+
+/// Whether a user has submitted another version since `failed`, and the job has it.
+pub(super) fn is_superseded(record: &JobRecord, failed: Version) -> bool {
+    record.version > failed
 }
 
 /// The memory limit in the job file, if there is one.

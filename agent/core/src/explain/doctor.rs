@@ -7,6 +7,7 @@
 mod backups;
 mod brake;
 mod domains;
+pub mod jobs;
 mod memory;
 pub(super) mod mirrors;
 mod network;
@@ -142,6 +143,7 @@ fn of_examined_nodes(facts: &CellFacts) -> Vec<Problem> {
         found.extend(name_findings(node));
         found.extend(backups::missed(node, facts.now_ms));
         found.extend(backups::long_pauses(node));
+        found.extend(jobs::findings(node));
     }
     memory::killed(facts, &mut found);
     node::warnings(facts, &mut found);
@@ -577,8 +579,9 @@ impl SelfCheck {
             found.push(Problem { peer: Some(*id), ..network::clock_conflict(name, "") });
         }
         found.extend(self.relayed.iter().cloned());
-        // The backups of many jobs must not hide a finding about the node.
-        found.sort_by_key(|problem| (problem.kind == ProblemKind::BackupPause, problem.severity));
+        // The problems of many jobs must not hide a finding about the node.
+        let of_jobs = [ProblemKind::BackupPause, ProblemKind::VolumeFull, ProblemKind::Killed];
+        found.sort_by_key(|problem| (of_jobs.contains(&problem.kind), problem.severity));
         found.truncate(MAX_FINDINGS);
         // Tenants get the room that is left, so that they cannot hide a finding about the node.
         let room = MAX_FINDINGS - found.len();

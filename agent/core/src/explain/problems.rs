@@ -51,6 +51,8 @@ pub(crate) struct Found {
     pub(crate) jobs: BTreeSet<Uid>,
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) failed: Option<FailedRun>,
+    /// The command and the output of a failed check, for users who may read the job.
+    pub(crate) check_output: Option<String>,
     /// The resource that its tasks wait for.
     shortage: Option<String>,
 }

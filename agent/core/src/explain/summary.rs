@@ -144,7 +144,9 @@ impl Survey {
             let task = found.failed.filter(|_| is_readable).map(|failed| failed.run.key);
             let mut lines = self.last_lines.iter().filter(|(_, line)| !line.is_empty());
             let line = lines.find(|(failed, _)| Some(failed.run.key) == task);
-            Problem { last_line: line.map(|(_, line)| line.clone()), ..found.problem.clone() }
+            let of_check = found.check_output.clone().filter(|_| is_readable);
+            let last_line = of_check.or_else(|| line.map(|(_, line)| line.clone()));
+            Problem { last_line, ..found.problem.clone() }
         };
         first_problems(problems, MAX_PROBLEMS).map(show).collect()
     }

@@ -8,7 +8,7 @@ use model::{
     ids::{JobKey, TaskKey},
     job::{
         Band,
-        container::{Container, Io},
+        container::{Container, Io, Source},
     },
     node::{Allocations, NodeInfo},
     resources::{DISK, Resources},
@@ -48,6 +48,24 @@ impl NodeCore {
             spec.pinned().manifests().map(|(_, manifest)| manifest).chain(of_volumes)
         });
         all.map(str::to_owned).collect()
+    }
+
+    /// The volumes of the node's tasks that have a size and are not mirrored, each with its name.
+    pub fn sized_volumes(&self) -> BTreeSet<(VolumeKey, String)> {
+        let mut all = BTreeSet::new();
+        for (container, key) in self.containers_with_volume_keys() {
+            for volume in container.volumes.iter().filter(|volume| volume.size.is_some()) {
+                if let (Source::Name(name), None) = (&volume.source, container.mirror_bytes()) {
+                    all.insert((key.clone(), name.clone()));
+                }
+            }
+        }
+        all
+    }
+
+    /// The jobs whose last stop on this node ended in SIGKILL, each with its grace period at that time.
+    pub fn killed_jobs(&self) -> BTreeMap<JobKey, u64> {
+        self.killed.clone()
     }
 
     /// The container of each copy, with the name of the volumes that it mounts.
@@ -318,6 +336,7 @@ impl Task {
             address: self.address().map(|address| address.ip),
             other_address: None,
             host_network: record.spec.container.network.is_host(),
+            ignores_ports: self.run.as_ref().is_some_and(|run| run.ignores_ports),
             shared_gpus: record.spec.gpu_pool().map(|_| record.devices.clone()),
             restarts: record.restarts,
             earlier_restarts: record.earlier_restarts,

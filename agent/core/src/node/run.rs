@@ -23,6 +23,8 @@ use crate::{
     record::CopyId,
 };
 
+/// The maximum number of jobs for which a node remembers a stop that ended in SIGKILL.
+const MAX_KILLED_JOBS: usize = 256;
 /// The maximum length of a reason. Errors may quote text from the job, and the reasons of all tasks must fit
 /// in one report.
 const MAX_REASON_BYTES: usize = 1_000;
@@ -122,6 +124,10 @@ impl NodeCore {
             (RunEvent::Health { check, ok, text, symptom }, Stage::Running { .. }) => {
                 let outcome = if ok { CheckOutcome::Passed } else { CheckOutcome::Failed };
                 self.on_health(copy, check, outcome, &text, symptom)
+            }
+            (RunEvent::UsesPorts(uses_ports), Stage::Running { .. }) => {
+                run.ignores_ports = !uses_ports;
+                self.dirty.insert(copy.key);
             }
             (RunEvent::CheckTimedOut { check, text }, Stage::Running { .. }) => {
                 self.on_health(copy, check, CheckOutcome::TimedOut, &text, None)
@@ -234,6 +240,8 @@ impl NodeCore {
         let unannounced = exit.signal == Some(9) && run.termination.is_none();
         let grace_ms = task.record.spec.grace_ms;
         let number = run.number;
+        // A program that has failed its checks may hang, which more time would not change.
+        let was_stopped = cause == Cause::Stopped && notified == Some(true) && grace_ms > 0;
         let over = run.limit_exceeded.take();
         let spec = &task.record.spec;
         let band = spec.band;
@@ -259,6 +267,15 @@ impl NodeCore {
         let run = copy.run(number);
         self.stop_probes(run);
         self.resize_after_exit(copy, cause);
+        if was_stopped {
+            self.killed.remove(&job.base());
+            if exit.signal == Some(9) {
+                if self.killed.len() >= MAX_KILLED_JOBS {
+                    self.killed.pop_first();
+                }
+                self.killed.insert(job.base(), grace_ms);
+            }
+        }
         let how = match (ended.reason, over) {
             (Some(why), _) if matches!(cause, Cause::Exited | Cause::ShimLost) => {
                 truncate(why, MAX_REASON_BYTES)

@@ -213,6 +213,8 @@ pub(crate) struct Run {
     pub(crate) gate: GateState,
     /// The container's ports accept connections.
     pub(crate) listening: bool,
+    /// The run counts as ready although none of its ports is open.
+    pub(crate) ignores_ports: bool,
     pub(crate) withdrawal: Withdrawal,
     pub(crate) checks: Checks,
     /// Processes that the OOM killer killed while the run continued.

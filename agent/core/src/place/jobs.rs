@@ -69,6 +69,7 @@ impl Active {
         let is_ready =
             |row: &&TaskRow| row.report.as_ref().is_some_and(|copy| condition::is_ready(row.condition, copy));
         let reports = own().filter_map(|row| row.report.as_ref());
+        let is_worker = reports.clone().map(|report| report.ignores_ports).min() == Some(true);
         let stack =
             wanted.record.stored().stack().and_then(|name| self.ledger.stacks.get(&wanted.key.sibling(name)));
         let refused_backup =
@@ -88,7 +89,10 @@ impl Active {
             restarts: reports.map(Report::all_restarts).fold(0, u32::saturating_add),
             image: job.map(|job| job.task.image.clone()).unwrap_or_default(),
             urls: urls.unwrap_or_default(),
-            cell_addresses: reachable.map(|job| cell_addresses(job)).unwrap_or_default(),
+            cell_addresses: reachable
+                .filter(|_| !is_worker)
+                .map(|job| cell_addresses(job))
+                .unwrap_or_default(),
             stack: job.and_then(|job| job.labels.get(STACK_LABEL).cloned()),
             copy_of: stack.and_then(|stack| stack.copy.as_ref()).map(|copy| copy.original.clone()),
             release: stack.and_then(|stack| stack.current()).map(|release| release.number),

@@ -10,7 +10,7 @@ use std::{
 
 use agent_core::{
     event::of_job,
-    explain::refusals::{refusal_hint, refusal_text},
+    explain::refusals::{refusal_advice, refusal_text},
     network::{
         addresses::Holder,
         services::{ALL_PORTS, LocalServices, Peers, machines::Machines, policy::service_address},
@@ -98,10 +98,11 @@ impl Reporter {
                 }
             }));
         }
-        for refusal in
-            found.into_iter().filter(|refusal| self.containers.network.add_refusal(refusal.clone()))
-        {
-            let hint = refusal_hint(&refusal, local.list.get(&refusal.server).map(|service| &**service));
+        found.retain(|refusal: &RefusedConnection| self.containers.network.add_refusal(refusal.clone()));
+        let all = self.containers.network.refusals();
+        for refusal in found {
+            let server = local.list.get(&refusal.server).map(|service| &**service);
+            let hint = refusal_advice(&refusal, server, &all);
             let text = format!("{}: {hint}", refusal_text(&refusal));
             self.journal.add(of_job("connection_refused", &refusal.client, text));
         }

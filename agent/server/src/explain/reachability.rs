@@ -6,7 +6,7 @@ use agent_control::doctor::{Examiner, examine};
 use agent_core::{
     explain::{
         doctor,
-        refusals::{refusal_hint, refusal_text},
+        refusals::{refusal_advice, refusal_text},
     },
     monitoring::metrics::traffic::summary,
     network::services::{ServiceList, machines::is_proxy},
@@ -18,6 +18,7 @@ use model::{
     ids::{JobKey, NodeId},
     job::Template,
     problem::{Problem, ProblemKind},
+    task::State,
 };
 use placement::forecast::Forecast;
 use wire::{
@@ -46,14 +47,28 @@ pub(crate) async fn problems(
     let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
     let listed = list.get(job);
     let nodes = examine_nodes(examiner, listed.map(|service| &**service)).await;
-    let mut problems = refusals(job, &nodes, &list);
+    let topic = Some(job.to_string());
+    let findings = nodes.iter().flat_map(doctor::jobs::findings).filter(|finding| finding.topic == topic);
+    let mut problems: Vec<NameProblem> = findings.map(name_problem).collect();
+    problems.dedup_by(|one, other| one.text == other.text);
+    let is_stopped = |client: &JobKey| ledger.jobs.get(client).is_some_and(|record| record.stopped);
+    problems.extend(refusals(job, &nodes, &list, is_stopped));
     let Some(service) = listed else { return Some(problems) };
     problems.extend(failed_ports(service, &nodes));
     let tasks = &why.list.items;
     // A diagnosis already says why no task is ready.
     let is_explained =
         tasks.first().is_some_and(|task| why.diagnoses.iter().any(|it| it.explains(task.index)));
-    if !service.ports.is_empty() && record.run.is_none() && !is_explained {
+    // Such a service may be a worker whose image exposes a port. Its node stops waiting for that port.
+    let needs_no_port = document.task.container.stack.is_some()
+        && !document.task.is_checked()
+        && service.published.is_empty()
+        && service.domains.is_empty();
+    let is_starting = tasks.iter().all(|task| task.state.is(State::Running)) && service.endpoints.is_empty();
+    if needs_no_port && is_starting && !tasks.is_empty() && !service.ports.is_empty() && !is_explained {
+        let text = format!("{name} has opened none of its ports so far");
+        problems.push(problem(text, "a worker need not: it counts as ready after 10 seconds".into()));
+    } else if !service.ports.is_empty() && record.run.is_none() && !is_explained {
         problems.extend(service_problems(service, &name));
         // If any task has obstacles, those are what the user is asking about.
         let is_placed = document.kind.is_service() && tasks.iter().all(|task| task.obstacles.is_empty());
@@ -92,14 +107,25 @@ pub(crate) async fn route_problems(examiner: &Examiner, job: &JobKey, asker: &st
 }
 
 /// Returns the refused connections from and to the job that the policy would still refuse.
-fn refusals(job: &JobKey, nodes: &[NodeDiagnosis], list: &ServiceList) -> Vec<NameProblem> {
+fn refusals(
+    job: &JobKey,
+    nodes: &[NodeDiagnosis],
+    list: &ServiceList,
+    is_stopped: impl Fn(&JobKey) -> bool,
+) -> Vec<NameProblem> {
     let all = nodes.iter().filter_map(|node| node.services.as_ref()).flat_map(|services| &services.refused);
-    let own: BTreeSet<&RefusedConnection> = all.filter(|it| it.client == *job || it.server == *job).collect();
+    // A client that has been stopped, or was admitted meanwhile, needs no advice.
+    let is_current =
+        |it: &&RefusedConnection| list.get(&it.server).is_some_and(|server| !server.admits(&it.group));
+    let all: Vec<RefusedConnection> =
+        all.filter(is_current).filter(|it| !is_stopped(&it.client)).cloned().collect();
+    let own: BTreeSet<&RefusedConnection> =
+        all.iter().filter(|it| it.client == *job || it.server == *job).collect();
     let still_refused = |refusal: &RefusedConnection| {
-        let server = list.get(&refusal.server).filter(|server| !server.admits(&refusal.group))?;
+        let server = list.get(&refusal.server)?;
         let has_same_group =
             list.get(&refusal.client).is_none_or(|client| client.groups.contains(&refusal.group));
-        has_same_group.then(|| problem(refusal_text(refusal), refusal_hint(refusal, Some(server))))
+        has_same_group.then(|| problem(refusal_text(refusal), refusal_advice(refusal, Some(server), &all)))
     };
     own.into_iter().filter_map(still_refused).take(MAX_REFUSALS).collect()
 }
@@ -135,7 +161,12 @@ fn not_listening(name: &str, task: &Template) -> Option<NameProblem> {
         }
         None => format!("{name} uses the network of its node, so it must listen on ${{PORT_{port}}}"),
     };
-    Some(problem(text, format!("if the program uses another port, name it: ports = [\"{port}=NUMBER\"]")))
+    Some(problem(
+        text,
+        format!(
+            "if the program uses another port, name it: ports = [\"{port}=NUMBER\"]; if it serves nothing, remove `ports`"
+        ),
+    ))
 }
 
 /// Returns the problems that are evident from the job's entry in the service list.

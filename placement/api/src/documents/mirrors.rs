@@ -8,7 +8,9 @@ use super::OpenEnum;
 pub use placement::mirrors::MirrorState;
 
 /// A disk image that is at least this full is reported as a problem.
-const ALMOST_FULL_PERCENT: u8 = 80;
+pub const ALMOST_FULL_PERCENT: u8 = 80;
+/// A volume that is this full counts as full. A program whose write has failed often frees a little space again.
+pub const FULL_PERCENT: u8 = 97;
 
 /// The state of the two copies of a task's volumes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -41,6 +43,16 @@ impl MirrorStatus {
     /// Whether the task will soon be unable to write.
     pub fn is_almost_full(&self) -> bool {
         self.used_percent.is_some_and(|used| used >= ALMOST_FULL_PERCENT)
+    }
+
+    /// Whether the task's writes are likely to fail already.
+    pub fn is_full(&self) -> bool {
+        self.used_percent.is_some_and(|used| used >= FULL_PERCENT)
+    }
+
+    /// Whether the reason says that the volumes do not get the size that their job asks for.
+    pub fn cannot_grow(&self) -> bool {
+        self.reason.as_ref().is_some_and(|it| it.contains("cannot grow") || it.contains("keeps its old size"))
     }
 
     /// Whether the copies are in sync and nothing needs attention.

@@ -75,8 +75,15 @@ pub(crate) fn state(mirror: &TaskMirror) -> Option<Problem> {
 pub(crate) fn almost_full(mirror: &TaskMirror) -> Option<Problem> {
     let status = &mirror.status;
     let used = status.used_percent.filter(|_| status.is_almost_full())?;
-    let state = format!("use {used} % of {}", format_bytes(status.size_bytes));
+    let size = format_bytes(status.size_bytes);
+    let (severity, state) = match status.is_full() {
+        true => (Severity::Broken, format!("are full: they use {used} % of {size}")),
+        false => (Severity::Waiting, format!("use {used} % of {size}")),
+    };
+    let obstacle = status.reason.as_ref().filter(|_| status.cannot_grow());
+    let state = state + &obstacle.map(|reason| format!("; {reason}")).unwrap_or_default();
     let problem = Problem {
+        severity,
         nodes: vec![status.primary.clone()],
         effect: "the task's writes fail when the volumes are full".into(),
         ..about(mirror, ProblemKind::VolumeFull, &state)

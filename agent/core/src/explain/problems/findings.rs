@@ -49,6 +49,13 @@ pub(super) fn reported_by_nodes(view: &View) -> Vec<Found> {
                 Found::about(subject(view, &nodes), Problem { kind: ProblemKind::Finding, ..problem.clone() })
             }
         };
+        if matches!(problem.kind, ProblemKind::VolumeFull | ProblemKind::Killed)
+            && let Some((owner, job)) = problem.topic.as_ref().and_then(|topic| topic.split_once('/'))
+        {
+            found.problem.subject = job.to_owned();
+            found.problem.job = Some(job.to_owned());
+            found.problem.owner = Some(owner.to_owned());
+        }
         if nodes.len() > 1 {
             found.problem.cause += &format!("; likewise {}", counted(nodes.len() - 1, "more node"));
         }

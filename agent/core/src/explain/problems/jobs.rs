@@ -27,6 +27,7 @@ use super::{FailedRun, Found};
 use crate::{
     event::RunId,
     explain::{
+        diagnosis::{checks, is_superseded},
         doctor::mirrors::{almost_full, state},
         mirrors::all_of_job,
     },
@@ -277,6 +278,27 @@ impl<'a> Job<'a> {
         Some(found.broken())
     }
 
+    /// Adds the output of a task's failed check, and the fix if it is evident.
+    fn explain_check(&self, found: &mut Found, task: &Counted<'_>) {
+        let of_copy = task.copy.and_then(|copy| copy.report.symptom.as_deref());
+        let Some(symptom) = of_copy.or_else(|| task.failure?.symptom.as_deref()) else { return };
+        found.check_output.clone_from(&symptom.output);
+        if symptom.output.as_deref().is_some_and(checks::lacks_program) {
+            let cause = &mut found.problem.cause;
+            *cause = cause.replace("; `covey why` has the output", "") + "; the check's program is missing";
+            found.fix(format!("covey why {}", self.key), format!("shows more; {}", checks::ADD_PROGRAM));
+        }
+        let wanted = self.census.wanted;
+        let Some(template) = wanted.template(task.index) else { return };
+        let document = wanted.record.document.value();
+        let name = self.key.base().to_string();
+        if let Some(fix) =
+            checks::longer_timeout(&symptom.kind, &symptom.cause, template, &document, Some(&name))
+        {
+            found.fix(fix.command, fix.text);
+        }
+    }
+
     fn failed(&self) -> Option<Found> {
         let record = &self.census.wanted.record;
         let (mut found, task) = self.select(ProblemKind::Failed, ["has failed", "have failed"], |task| {
@@ -358,6 +380,7 @@ impl<'a> Job<'a> {
             return found.fix(format!("covey why {name}"), "shows what would make it run");
         };
         self.suggest_more_memory(found, task);
+        self.explain_check(found, task);
         // A task without a limit was stopped for filling its node's disk.
         if report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Disk) && report.request.get(DISK) > 0
         {
@@ -403,9 +426,12 @@ impl<'a> Job<'a> {
         found.problem.cause.extend(copy.report.reason.as_ref().map(|why| format!(": {why}")));
         found.problem.since_ms =
             copy.node.unready.get(&copy.report.key).map(|(_, mono_ms)| self.now.wall_at(*mono_ms));
+        self.explain_check(&mut found, task);
         if copy.node.has_failed_disk() {
             found.fix(format!("covey why {}", self.key), "shows how to get the task running again");
-        } else {
+        } else if copy.report.healthy.is_none() {
+            found.fix(format!("covey why {}", self.key), "shows on which port it has to listen");
+        } else if found.problem.fixes.is_empty() {
             found.fix(format!("covey report events {}", self.key), "shows the output of the failed check");
         }
         Some(found)
@@ -432,6 +458,7 @@ impl<'a> Job<'a> {
             self.select(ProblemKind::Unhealthy, verbs, |task| self.starting_ms(task) > USUAL_START_MS)?;
         let why = self.census.row(task, task.index).reason;
         found.problem.cause.extend(why.map(|why| format!(": {}", why_not_ready(&why))));
+        self.explain_check(&mut found, task);
         found.fix(format!("covey why {}", self.key), "shows what it waits for");
         Some(found)
     }
@@ -576,10 +603,12 @@ impl Job<'_> {
     }
 
     /// Makes one problem of the job from those of its tasks.
-    fn merge(&self, kind: ProblemKind, mut of_tasks: impl Iterator<Item = Problem>) -> Option<Found> {
-        let first = of_tasks.next()?;
-        let others = of_tasks.count();
+    fn merge(&self, kind: ProblemKind, of_tasks: impl Iterator<Item = Problem>) -> Option<Found> {
+        let all: Vec<Problem> = of_tasks.collect();
+        let others = all.len().saturating_sub(1);
+        let first = all.into_iter().min_by_key(|problem| problem.severity)?;
         let mut found = self.problem(kind, first.cause);
+        found.problem.severity = first.severity.min(Waiting);
         if others > 0 {
             found.problem.cause += &format!("; likewise {}", counted(others, "more task"));
         }
@@ -667,7 +696,8 @@ impl Job<'_> {
         let key = self.key;
         let to = update.to.number;
         let since_ms = update.ended_ms.unwrap_or(update.progress_ms);
-        let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_ROLLED_BACK_AGE_MS;
+        let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_ROLLED_BACK_AGE_MS
+            && !is_superseded(&self.census.wanted.record, update.to);
         let why = update.reason_text().unwrap_or_else(|| "it failed".into());
         let (state, command, text) = match (update.state, update.failed) {
             (UpdateState::Halted, _) => {

@@ -30,6 +30,7 @@ pub fn report(job: &str, index: u32, band: Band, state: State, of: [u64; 3]) -> 
         pid: None,
         ports: BTreeMap::new(),
         host_network: false,
+        ignores_ports: false,
         shared_gpus: None,
         address: None,
         other_address: None,

@@ -116,6 +116,7 @@ impl Active {
             let pending = range.map(|(_, pending)| *pending);
             let failure = failures.get(&index).copied();
             let copy = copies.next_if(|copy| copy.report.key.index == index);
+            let failure = failure.filter(|it| copy.is_none_or(|copy| it.version >= copy.report.version));
             let is_absent = !copy.is_some_and(Located::holds_resources);
             if record.nodes.is_inactive(index) && is_absent {
                 index += 1;

@@ -241,7 +241,8 @@ impl Active {
         let facts = CopyFacts {
             state: copy.state().with_sleep(report.sleep),
             report,
-            failure,
+            // A copy of a later version is not to blame.
+            failure: failure.filter(|failure| failure.version >= report.version),
             awaits_ports: !report.ready
                 && self.intent.by_uid(report.key.uid).is_some_and(|wanted| awaits_ports(wanted, report)),
             wall_ms: self.view.wall_ms,
@@ -301,6 +302,7 @@ impl Active {
             .flat_map(|node| node.info.iter().flat_map(|info| &info.failures).map(|bad| (&node.name, bad)));
         let failed =
             all.filter(|(_, bad)| bad.key == report.key && !bad.everywhere && is_current(bad, wanted));
+        let failed = failed.filter(|(_, bad)| bad.version >= report.version);
         let (node, bad) = failed.max_by_key(|(_, bad)| bad.generation)?;
         if bad.reclaimed {
             return Some(format!("evicted from {node}"));

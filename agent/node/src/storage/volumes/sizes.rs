@@ -14,7 +14,7 @@ use host::{clock, sync::locked};
 use model::ids::JobKey;
 use oci::{
     bundle::{Bundle, bundles_in},
-    storage::sized_dir::{SizedDir, Space},
+    storage::sized_dir::{SizedDir, Space, mirrored},
 };
 use wire::diagnosis::NodeWarning;
 
@@ -89,6 +89,13 @@ impl Volumes {
         }
         let _alone = self.locks.exclusive(&index_dir, EXCLUSIVE_TIMEOUT)?;
         volume.create(bytes).map(|()| None)
+    }
+
+    /// How full a volume is, if its size is enforced. Performs blocking I/O.
+    pub fn used_percent(&self, job: &JobKey, index: u32, name: &str) -> Option<u8> {
+        let volume = SizedDir::at(self.path(job, index, name), Space::Reserved);
+        // For a directory with a project quota, the kernel reports the quota as the size of the file system.
+        (volume.is_limited() && !volume.is_offline()).then(|| mirrored::used_percent(volume.path()))?
     }
 
     /// Remembers for `covey cell doctor` whether a volume got its size.

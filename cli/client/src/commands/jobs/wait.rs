@@ -3,6 +3,7 @@
 pub(crate) mod diagnosis;
 mod estimate;
 mod excerpt;
+mod growth;
 mod progress;
 
 use std::{collections::BTreeSet, ops::ControlFlow, time::Duration};
@@ -95,6 +96,7 @@ pub(super) async fn settle(
     session: &Session,
 ) -> Result<Value, Failure> {
     let Settled { mut document, how } = follow(&target, timeout, session).await?;
+    Box::pin(growth::until_grown(&target.job, document::read(&document)?, session)).await?;
     hide_env(&mut document);
     print_remarks(&target.job, &document::read(&document)?);
     if !session.out.is_json() {
@@ -114,7 +116,7 @@ pub(crate) async fn until_listening(
     if Progress::of(&details, &target).ports == Ports::Closed {
         Box::pin(follow(&target, timeout, session)).await?;
     }
-    Ok(())
+    Box::pin(growth::until_grown(&target.job, details, session)).await
 }
 
 /// A job that has settled, and whose ports are open.

@@ -119,7 +119,7 @@ fn why_tasks(list: &List<Why>, diagnoses: &[Diagnosis], is_otherwise_well: bool)
         (0, true) => "the job has no tasks\n".to_owned(),
         (0, false) => String::new(),
         (_, true) if is_rolled_back => "all tasks run the earlier version\n".to_owned(),
-        (_, true) if !is_otherwise_well => "all tasks run\n".to_owned(),
+        (_, true) if !is_otherwise_well => "all tasks run, but:\n".to_owned(),
         (_, true) => "no problems: all tasks run or have succeeded\n".to_owned(),
         (1, false) => "1 other task runs or has succeeded\n".to_owned(),
         (count, false) => format!("{count} other tasks run or have succeeded\n"),

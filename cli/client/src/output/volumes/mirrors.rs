@@ -22,6 +22,9 @@ pub(super) fn sentence(task: &str, status: &MirrorStatus) -> String {
     if let Some(used) = status.used_percent.filter(|_| status.is_almost_full()) {
         sentence += &format!("; they use {used} % of {}", bytes(status.size_bytes));
     }
+    if status.is_full() {
+        sentence += "; they are full, so writes fail: raise their `size` and deploy again, or delete files";
+    }
     sentence.extend(status.moving_to.iter().map(|node| format!("; they are moving to {node}")));
     paragraph(&printable(&sentence))
 }
