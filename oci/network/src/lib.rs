@@ -54,6 +54,7 @@ pub use crate::{
     },
     needs::restore_docker_rules,
     nftables::{
+        firewalls::firewall_fingerprint,
         monitor::Monitor,
         rules::BACKGROUND_DSCPS,
         table::{

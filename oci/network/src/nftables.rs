@@ -2,6 +2,7 @@
 
 pub(crate) mod elements;
 pub(crate) mod expressions;
+pub(crate) mod firewalls;
 pub(crate) mod monitor;
 pub(crate) mod rules;
 mod sets;

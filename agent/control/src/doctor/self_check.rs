@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use agent_core::{event::Event, explain::doctor::SelfCheck};
+use agent_node::discovery::health::FirewallWatch;
 use host::clock;
 use model::ids::NodeId;
 use tokio::time::{Instant, timeout};
@@ -11,7 +12,8 @@ use tokio::time::{Instant, timeout};
 use super::Examiner;
 use crate::doctor;
 
-/// How often to check for other firewalls. The interval is long because the check runs external commands.
+/// How often to check for other firewalls while none blocks tasks and nftables shows no change. The interval is
+/// long because the check runs external commands.
 const FIREWALL_INTERVAL: Duration = Duration::from_secs(900);
 
 /// Runs the checks in a loop. Never returns.
@@ -20,6 +22,7 @@ pub(crate) async fn run(examiner: Arc<Examiner>) {
     let mut check = SelfCheck::default();
     let mut firewalls = Vec::new();
     let mut firewalls_due = Instant::now();
+    let mut firewall_watch = FirewallWatch::start().await;
     let mut examined = examiner.examined.subscribe();
     let mut is_clock_off = cell.is_clock_off.subscribe();
     let is_alive = |node: &NodeId| cell.peers.is_alive(*node);
@@ -30,6 +33,10 @@ pub(crate) async fn run(examiner: Arc<Examiner>) {
             changed = timeout(Duration::from_millis(check.pause_ms()), examined.changed()) => changed.ok(),
             () = examiner.journal.next_tenant_limit() => None,
             Ok(()) = is_clock_off.changed() => None,
+            () = firewall_watch.changed() => {
+                firewalls_due = Instant::now();
+                None
+            }
         };
         let by_doctor = changed.and_then(|_| examined.borrow_and_update().clone());
         let others = doctor::next_nodes(&examiner.cell);
@@ -38,7 +45,7 @@ pub(crate) async fn run(examiner: Arc<Examiner>) {
             None => {
                 let neighbours: Vec<_> =
                     others.iter().copied().filter(is_alive).take(doctor::MAX_PINGED_NODES).collect();
-                let known = (Instant::now() < firewalls_due).then_some(firewalls);
+                let known = (firewalls.is_empty() && Instant::now() < firewalls_due).then_some(firewalls);
                 if known.is_none() {
                     firewalls_due = Instant::now() + FIREWALL_INTERVAL;
                 }

@@ -1,10 +1,11 @@
 //! Diagnoses what can break service discovery on this node: the connection tracking table, and other
 //! firewalls.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, path::Path, process::Command, time::Duration};
 
 use host::sync::locked;
 use serde_json::Value;
+use tokio::{task::spawn_blocking, time::sleep};
 use wire::diagnosis::{BlockingFirewall, ServiceDiagnosis};
 
 use super::blocks;
@@ -31,6 +32,36 @@ pub fn diagnose(containers: &Containers, firewalls: Option<Vec<BlockingFirewall>
         short_timeouts: containers.networks.restore_settings(),
         firewalls: firewalls
             .unwrap_or_else(|| [iptables(), firewalld(), nftables()].into_iter().flatten().collect()),
+    }
+}
+
+/// Watches the packet rules of other programs.
+#[derive(Debug)]
+pub struct FirewallWatch {
+    fingerprint: Option<u64>,
+}
+
+impl FirewallWatch {
+    const INTERVAL: Duration = Duration::from_secs(10);
+
+    /// Starts with the current rules.
+    pub async fn start() -> Self {
+        Self { fingerprint: Self::read().await }
+    }
+
+    /// Waits until the rules have changed since the previous call. Cancelling it loses no change.
+    pub async fn changed(&mut self) {
+        loop {
+            sleep(Self::INTERVAL).await;
+            let fingerprint = Self::read().await;
+            if std::mem::replace(&mut self.fingerprint, fingerprint) != fingerprint {
+                return;
+            }
+        }
+    }
+
+    async fn read() -> Option<u64> {
+        spawn_blocking(oci_network::firewall_fingerprint).await.ok().flatten()
     }
 }
 
