@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build client check-clients dist deb release test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture plot chart recording bench experiments sim soak fuzz fresh long fmt lint
+.PHONY: help build client check-clients dist deb release test-deb test test-programs test-slow test-cgroup-v2 test-firewalls test-vm test-arm week demo book picture plot chart recording bench experiments sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -47,6 +47,7 @@ help:
 	  '  make sim [SEEDS=2000]         the simulations and property tests, with many seeds' \
 	  '  make test-slow [NAME=]        the tests that are marked as slow' \
 	  '  make test-cgroup-v2 [NAME=]   the container tests in a virtual machine with cgroup v2' \
+	  '  make test-firewalls [BINARY=] a service while ufw, firewalld and systemd-networkd are enabled and reloaded' \
 	  '  make test-vm [SCENARIO=]      the main scenarios, with virtual machines as hosts' \
 	  '  make test-deb [AGAIN=1]       the package under systemd; AGAIN also compares it with a second build' \
 	  '  make week [PART=] [BINARY=]   the first minutes of a new user and the week of a team, with real programs' \
@@ -132,6 +133,12 @@ test-slow: build test-programs
 # The container tests, in a virtual machine that has only cgroup v2.
 test-cgroup-v2: build test-programs
 	@COVEY=$(COVEY) COVEY_HELLO=$(QUICK)/covey-hello test-vms/scripts/on-cgroup-v2 $(NAME)
+
+# BINARY needs covey-lab in its directory.
+test-firewalls: $(if $(BINARY),,build)
+	$(needs) test
+	$(needs) fresh
+	@$(AS_ROOT) test-vms/firewalls/run $(or $(abspath $(BINARY)),$(COVEY))
 
 # The end-to-end tests of `make test`, with emulated virtual machines instead of namespaces as hosts. Each takes minutes.
 # Distant hosts are always namespaces, and `make test-slow` runs their tests.
@@ -231,6 +238,7 @@ long:
 	$(MAKE) test-slow
 	$(MAKE) check-clients
 	$(MAKE) test-cgroup-v2
+	$(MAKE) test-firewalls
 	ROUNDS=10 $(MAKE) test-vm
 	$(MAKE) test-deb AGAIN=1
 	$(MAKE) week PART='readme week package'
