@@ -7,6 +7,7 @@ mod devices;
 mod disk_limits;
 mod fetch;
 mod files;
+mod host_paths;
 mod identities;
 mod leases;
 mod mirrored;

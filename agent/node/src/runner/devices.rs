@@ -28,6 +28,7 @@ use oci_spec::runtime::Capability;
 
 use super::{
     Containers,
+    host_paths::HostPaths,
     prepare::{Failure, impossible, lasting, transient},
 };
 use crate::storage::volumes::{MAX_VOLUMES_PER_OWNER, anonymous};
@@ -74,6 +75,10 @@ pub(super) fn collect_surroundings(
     let mut binds = Vec::new();
     for volume in &start.spec.container.volumes {
         let target = PathBuf::from(&volume.path);
+        if let Source::Host(path) = &volume.source {
+            let real = resolve_links(path);
+            HostPaths::read(&containers.bundles)?.check(&real, volume.write || volume.as_root)?;
+        }
         let (source, kind) = match &volume.source {
             Source::Tmpfs(bytes) => {
                 tmpfs.push(Tmpfs { target, bytes: *bytes });
@@ -275,14 +280,18 @@ fn host_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Failur
     permitted(ledger, owner, HOST_PATH, path, real)
 }
 
-/// Like `host_path`, but for a writable mount. Creates the directory if it is missing.
-fn writable_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Failure> {
+/// Resolves the symbolic links in the part of a path that exists.
+fn resolve_links(path: &str) -> PathBuf {
     let resolve = |above: &Path| {
         let rest = Path::new(path).strip_prefix(above).ok()?;
         Some(above.canonicalize().ok()?.components().chain(rest.components()).collect::<PathBuf>())
     };
-    let real = Path::new(path).ancestors().find_map(resolve).unwrap_or_else(|| path.into());
-    let real = permitted(ledger, owner, HOST_WRITE, path, real)?;
+    Path::new(path).ancestors().find_map(resolve).unwrap_or_else(|| path.into())
+}
+
+/// Like `host_path`, but for a writable mount. Creates the directory if it is missing.
+fn writable_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Failure> {
+    let real = permitted(ledger, owner, HOST_WRITE, path, resolve_links(path))?;
     if !real.exists() {
         fs::create_dir_all(&real).map_err(|e| lasting(format!("cannot create {path} on this node: {e}")))?;
     }
