@@ -304,6 +304,7 @@ fn disk(examiner: &Examiner) -> Option<DiskState> {
     Some(DiskState {
         free_bytes: stat.blocks_available() * unit,
         size_bytes: stat.blocks() * unit,
+        few_inodes: Some(stat.files_available()).filter(|free| *free < stat.files() / 10),
         weighed: has_io_weights(&examiner.containers.tree, path),
     })
 }

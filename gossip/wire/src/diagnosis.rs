@@ -295,6 +295,9 @@ pub struct NodeWarning {
 pub struct DiskState {
     pub free_bytes: u64,
     pub size_bytes: u64,
+    /// The number of free inodes, if that is less than a tenth of all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub few_inodes: Option<u64>,
     /// Whether the kernel schedules the disk's IO by weight, which prioritizes production over batch and free
     /// tasks. `None` if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -91,7 +91,8 @@ pub(crate) fn summary(dir: &Path) -> Option<String> {
     let path = dir.join(FILE);
     let all = match read(&path) {
         Ok(all) => all?,
-        Err(why) => return Some(why.to_string()),
+        // Without a free file descriptor, even a file that does not exist cannot be read.
+        Err(why) => return path.exists().then(|| why.to_string()),
     };
     let named: Vec<String> =
         all.iter().take(MAX_NAMED).map(|it| format!("{} was {}", it.name, it.change)).collect();
@@ -141,5 +142,15 @@ mod tests {
         assert_eq!(read(&path).unwrap().unwrap()[1].value, document);
         std::fs::remove_file(path).unwrap();
         assert!(summary(dir.path()).is_none());
+    }
+
+    #[test]
+    fn a_failure_to_read_counts_only_if_the_file_exists() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE);
+        std::fs::write(&path, "{").unwrap();
+        assert!(summary(dir.path()).is_some());
+        // Below a file, reading fails with another error than "not found".
+        assert!(summary(&path).is_none());
     }
 }

@@ -14,6 +14,26 @@ pub(super) const MAX_LEDGER_LAG: u64 = 100;
 /// been failing for days.
 const MIN_CERTIFICATE_MS: u64 = 2 * 24 * 3_600_000;
 
+/// Reports a disk that lacks space, inodes or both.
+fn short_disk(node: &NodeDiagnosis, found: &mut Vec<Problem>) {
+    let Some(disk) = node.disk else { return };
+    let name = &node.name;
+    let has_pressure = node.min_free_disk.is_some();
+    let means = "batch and free tasks are refused and evicted there; when the disk is full, all tasks are refused, and a voter cannot vote";
+    let is_short = DiskSpace { free: disk.free_bytes, size: disk.size_bytes }.is_short();
+    if is_short || (has_pressure && disk.few_inodes.is_none()) {
+        let free = format_amount(DISK, disk.free_bytes);
+        let text = format!("the disk of {name} has {free} left");
+        let hint = "free space on the file system with its data directory: delete files of other programs; covey image prune; covey volume ls shows large volumes, and covey volume rm-files deletes files in them";
+        found.push(broken(ProblemKind::Disk, vec![name.clone()], text, means, hint));
+    }
+    if let Some(inodes) = disk.few_inodes.filter(|_| has_pressure) {
+        let text = format!("the disk of {name} is running out of inodes: it can hold {inodes} more files");
+        let hint = "delete many files, however small, on the file system with its data directory; `du --inodes -x` counts them in each directory";
+        found.push(broken(ProblemKind::Disk, vec![name.clone()], text, means, hint));
+    }
+}
+
 fn slow(name: &str, part: SlowPart) -> Problem {
     let (what, hint) = match part {
         SlowPart::Cpu => {
@@ -93,16 +113,7 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
         let hint = "start the copy with an empty data directory; `covey report events` says where it is";
         found.push(broken(ProblemKind::DuplicateNode, vec![name.clone()], text, means, hint));
     }
-    if let Some(disk) = node.disk
-        && (node.min_free_disk.is_some()
-            || DiskSpace { free: disk.free_bytes, size: disk.size_bytes }.is_short())
-    {
-        let free = format_amount(DISK, disk.free_bytes);
-        let text = format!("the disk of {name} has {free} left");
-        let means = "batch and free tasks are refused and evicted there; when the disk is full, all tasks are refused, and a voter cannot vote";
-        let hint = "free space on the file system with its data directory: delete files of other programs; covey image prune; covey volume ls shows large volumes, and covey volume rm-files deletes files in them";
-        found.push(broken(ProblemKind::Disk, vec![name.clone()], text, means, hint));
-    }
+    short_disk(node, found);
     disk_growth(node, found);
     let behind = facts.newest_ledger_index().saturating_sub(node.applied);
     if behind > MAX_LEDGER_LAG {

@@ -24,7 +24,12 @@ fn well() -> CellFacts {
         applied: 40,
         voter: true,
         is_placer: id.0 == 1,
-        disk: Some(DiskState { free_bytes: 10 << 30, size_bytes: 20 << 30, weighed: Some(true) }),
+        disk: Some(DiskState {
+            free_bytes: 10 << 30,
+            size_bytes: 20 << 30,
+            few_inodes: None,
+            weighed: Some(true),
+        }),
         certificate_begins_ms: Some(NOW - 2 * 24 * 3_600_000),
         certificate_ends_ms: Some(NOW + 5 * 24 * 3_600_000),
         peers: ids
@@ -273,7 +278,12 @@ fn each_problem_of_a_node_is_a_finding() {
         (ProblemKind::LedgerBroken, |node| node.ledger_failed = true),
         (ProblemKind::DuplicateNode, |node| node.duplicate = true),
         (ProblemKind::Disk, |node| {
-            node.disk = Some(DiskState { free_bytes: 100 << 20, size_bytes: 10 << 30, weighed: None })
+            node.disk = Some(DiskState {
+                free_bytes: 100 << 20,
+                size_bytes: 10 << 30,
+                few_inodes: None,
+                weighed: None,
+            })
         }),
         (ProblemKind::Certificate, |node| node.certificate_ends_ms = Some(NOW + 3_600_000)),
         (ProblemKind::Certificate, |node| node.certificate_ends_ms = Some(NOW - 1)),
@@ -294,8 +304,18 @@ fn each_problem_of_a_node_is_a_finding() {
     );
     // A small disk that is half empty.
     let mut facts = well();
-    facts.node(2).disk = Some(DiskState { free_bytes: 100 << 20, size_bytes: 200 << 20, weighed: None });
+    facts.node(2).disk =
+        Some(DiskState { free_bytes: 100 << 20, size_bytes: 200 << 20, few_inodes: None, weighed: None });
     assert_eq!(diagnose(&facts), []);
+}
+
+#[test]
+fn a_disk_without_inodes_is_not_said_to_lack_space() {
+    let mut facts = well();
+    facts.node(2).min_free_disk = Some(1 << 30);
+    facts.node(2).disk.as_mut().unwrap().few_inodes = Some(3);
+    let causes: Vec<String> = diagnose(&facts).into_iter().map(|problem| problem.cause).collect();
+    assert_eq!(causes, ["the disk of n2 is running out of inodes: it can hold 3 more files"]);
 }
 
 #[test]
@@ -321,8 +341,12 @@ fn placers_and_those_who_do_not_report_to_them() {
 fn disks_that_could_be_shared_better_are_a_hint_that_comes_last() {
     let mut facts = well();
     for id in [1, 3] {
-        facts.node(id).disk =
-            Some(DiskState { free_bytes: 10 << 30, size_bytes: 20 << 30, weighed: Some(false) });
+        facts.node(id).disk = Some(DiskState {
+            free_bytes: 10 << 30,
+            size_bytes: 20 << 30,
+            few_inodes: None,
+            weighed: Some(false),
+        });
     }
     let found = diagnose(&facts);
     assert_eq!(
