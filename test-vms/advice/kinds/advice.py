@@ -226,8 +226,14 @@ def image_was_pruned(cell):
     cell.run(job("app", command=command).replace("app:1", f"{REGISTRY}/app"), wait=True)
     publish(cell, 2)
     cell.covey("stop app --wait")
-    cell.covey("image prune")
+    # `image prune` keeps the images of stopped jobs, so the node has to lose its store.
+    cell.lab("kill h1")
+    cell.sh(f"rm -r {cell.lab_directory}/h1/data/content")
+    cell.lab("start h1")
+    cell.until(lambda: "alive" in cell.covey("node ls", check=False), "the agent")
     cell.covey("start app")
+    # Now an earlier version has worked, but with the same image.
+    cell.covey("set app task.grace=7s")
     problem = cell.expect(r"if the tag was pushed again", "why app")
     refute(problem, "covey rollback")
     cell.follow(problem, "covey image pull")
