@@ -153,7 +153,11 @@ impl Case<'_> {
         let copy = row.report.as_ref()?;
         let is_active = matches!(row.state, State::Starting | State::Running | State::Stopping);
         let is_well = copy.ready && copy.settling_ms.is_none();
-        let is_outdated = self.wanted.change(copy.version, index) != Change::None;
+        // A new version does not help with an image that it needs too.
+        let lacks_image =
+            copy.symptom.as_ref().is_some_and(|it| matches!(it.kind, SymptomKind::FailedPull { .. }))
+                && self.record.images.values().any(|pinned| pinned.starts_with(&copy.digest));
+        let is_outdated = self.wanted.change(copy.version, index) != Change::None && !lacks_image;
         if !is_active || is_well || is_outdated || !row.is_wanted_by(self.wanted) {
             return None;
         }
