@@ -422,7 +422,8 @@ impl Runner {
             explain(None);
             node.tell(Event::Run { run, event: RunEvent::Listening });
             if !needs_port {
-                let mut opened = Box::pin(probe::until_open(addr, ports, PortsNeeded::One, &pid, || false));
+                let mut opened =
+                    Box::pin(probe::until_open(addr, ports, &published, PortsNeeded::One, &pid, || false));
                 if tokio::time::timeout(listeners::EXPLANATION_DELAY, &mut opened).await.is_err() {
                     node.tell(Event::Run { run, event: RunEvent::UsesPorts(false) });
                     opened.await;
