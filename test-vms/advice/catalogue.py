@@ -38,7 +38,10 @@ def kind(name, *, cause, fix, hosts=1, lab_options=(), config="", fresh=True):
 
 
 def tested_by(name, *, cause, fix, test):
-    """`test` is `PATH.rs::FUNCTION`, from the root of the repository. It plants the fault, follows the fix and sees the problem go away."""
+    """`test` is `PATH.rs::FUNCTION`, or a script for a state machine, from the root of the repository.
+
+    It plants the fault, follows the fix and sees the problem go away.
+    """
     ENTRIES.append(Entry(name, cause, fix, test=test))
 
 

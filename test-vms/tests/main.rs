@@ -2,6 +2,7 @@
 //! test binary, because each additional one would link the whole crate again.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod advice;
 mod bench_cleanup;
 mod cgroup_v2;
 mod demo_cleanup;

@@ -35,7 +35,8 @@ pub struct Obstacle {
 }
 
 /// Why a task cannot be placed or replaced.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub enum Infeasible {
     /// A problem with the job's document, image or state, described in a sentence.
     Job(String),

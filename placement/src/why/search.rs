@@ -122,10 +122,8 @@ impl<'a> Search<'a> {
                     .map(|key| (key, *id)),
             );
         }
-        let volume = |key: &TaskKey| {
-            reasons(*key).find(|obstacle| matches!(obstacle.reason, Infeasible::Volume { .. }))?.nodes.first()
-        };
-        let only: Option<BTreeSet<_>> = waiting.iter().map(volume).collect();
+        let home = |key: &TaskKey| reasons(*key).find(|it| ties_to_node(&it.reason))?.nodes.first();
+        let only: Option<BTreeSet<_>> = waiting.iter().map(home).collect();
         if !failing.iter().any(|(key, _)| key.index == index) {
             for (key, _) in failing.drain(..) {
                 waiting.remove(&key);
@@ -283,6 +281,14 @@ impl<'a> Search<'a> {
         (!keys.any(|key| after.rest.waits(key)) && !self.failing.iter().any(stays))
             .then_some(after.evicted.len())
     }
+}
+
+/// Whether the task can only run on the node that the obstacle names.
+fn ties_to_node(reason: &Infeasible) -> bool {
+    matches!(
+        reason,
+        Infeasible::Volume { .. } | Infeasible::Sidecar { .. } | Infeasible::VolumeOfSidecar { .. }
+    )
 }
 
 /// Returns all distinct unions of zero, one or two of the sets, in order.

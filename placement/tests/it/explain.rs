@@ -1,5 +1,6 @@
 //! Tests of forecasts, `why` and `whatif`.
 
+mod advice;
 pub(crate) mod forecast;
 pub(crate) mod whatif;
 pub(crate) mod why;

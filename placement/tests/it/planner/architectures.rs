@@ -64,6 +64,15 @@ fn a_missing_variant_is_the_reason() {
 }
 
 #[test]
+fn a_waiting_task_runs_once_its_image_has_the_variant() {
+    let mut world = mixed();
+    let keys = json!({"require": ["arch=arm64"]});
+    run(&mut world, AMD, keys.clone());
+    assert!(obstacles(&world, 0).contains(&NOT_ON_N3.into()));
+    assert_eq!(run(&mut world, BOTH, keys), [3]);
+}
+
+#[test]
 fn an_offer_has_all_variants() {
     let mut world = mixed();
     world.entry(submission("web", BOTH, json!({})));
