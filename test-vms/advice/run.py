@@ -29,7 +29,7 @@ def on_stop_signals(handler):
 
 def stop(*_):
     # A second signal must not interrupt the removal of the labs.
-    on_stop_signals(signal.SIG_IGN)
+    on_stop_signals(lambda *_: None)
     sys.exit(130)
 
 
@@ -51,7 +51,7 @@ def run_entry(entry, options):
         except Exception:
             failure = traceback.format_exc()
         finally:
-            on_stop_signals(signal.SIG_IGN)
+            on_stop_signals(lambda *_: None)
             cell.down()
     steps = "".join(f"{label}\n{output}" for label, output in cell.transcript[-40:]) if failure or options.verbose else ""
     details = "".join(f"\n    {line}" for line in (steps + failure).splitlines())

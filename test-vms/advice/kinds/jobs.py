@@ -142,14 +142,31 @@ def stop_other_job(cell):
     fixes(cell, "big", r"would need to evict prod tasks", "covey stop")
 
 
-@cause("reserved_for_prod", "The rest of a node's disk is reserved for production.", "Free some space, or raise the job's band.")
-def disk_is_reserved(cell):
+RESERVED = "The rest of a node's disk is reserved for production."
+RESERVED_FIX = "Free some space, or raise the job's band."
+
+
+def short_of_disk(cell):
     start(cell, job("web"))
     data = cell.lab_directory / "h1/data"
     cell.sh(f"fallocate -l $(($(df -B1 --output=avail {data} | tail -n 1) - 90000000)) {data}/filler")
     cell.until(lambda: cell.json("node ls")["items"][0]["short"], "the node to be short of space")
     cell.run(job("low", 'band = "free"'))
-    fixes(cell, "low", r"reserved for production", "covey set low band=")
+    return why(cell, "low", r"reserved for production")
+
+
+@cause("reserved_for_prod", RESERVED, RESERVED_FIX)
+def raise_band(cell):
+    problem = short_of_disk(cell)
+    cell.follow(problem, "covey set low band=")
+    ends(cell, problem)
+
+
+@cause("reserved_for_prod", RESERVED, RESERVED_FIX)
+def free_space(cell):
+    problem = short_of_disk(cell)
+    cell.sh(f"rm {cell.lab_directory}/h1/data/filler")
+    ends(cell, problem)
 
 
 @cause("other_stage", NO_ROOM, MAKE_ROOM, hosts=2)
@@ -172,10 +189,17 @@ def gang_lacks_room(cell):
     fixes(cell, "gang", r"start together, and there is room for", "covey stop")
 
 
+@cause("gang_does_not_fit", GANG, "Lower their request, or stop another job.")
+def gang_requests_less(cell):
+    start(cell, job("hog", task="estimate = false", memory="2GiB"))
+    cell.run(job("gang", BATCH + "gang = true\ncount = 3", memory="1GiB"))
+    fixes(cell, "gang", r"start together, and there is room for", "covey set gang task.memory")
+
+
 @cause("gang_too_large", GANG, "Lower their request, or stop another job.")
 def gang_exceeds_cell(cell):
-    # The node reports the memory that it keeps from batch tasks with its first prediction.
-    cell.until(lambda: cell.json("node ls")["items"][0]["predicted"] is not None, "the first prediction")
+    # A node reports its headroom only after its first task. Before that, the advice is too high by that headroom.
+    cell.run(job("first", BATCH, command='["true"]'), wait=True)
     cell.run(job("gang", BATCH + "gang = true\ncount = 3", memory="2GiB"))
     fixes(cell, "gang", r"even the empty cell could hold only 2", "covey set")
 
@@ -289,6 +313,12 @@ def tolerate(cell):
 def raise_max_per(cell):
     cell.run(job("web", "count = 3\nmax_per = { node = 1 }"))
     fixes(cell, "web", r"`max_per` node = 1 is reached", "covey set")
+
+
+@cause("max_per", "The job has more tasks than `max_per` allows.", "Raise `max_per`, or run fewer tasks.")
+def scale_to_max_per(cell):
+    cell.run(job("web", "count = 3\nmax_per = { node = 1 }"))
+    fixes(cell, "web", r"`max_per` node = 1 is reached", "covey scale")
 
 
 modelled(
@@ -482,7 +512,7 @@ def node_shuts_down(cell):
     with ThreadPoolExecutor() as background:
         reboot = background.submit(cell.lab, "reboot h2", timeout=120)
         try:
-            cell.expect(r"shutting.down", "node ls")
+            cell.expect(r"alive, shutdown", "node ls")
             cell.run(job("new", 'require = ["node=h2"]'))
             problem = why(cell, "new", r"h2 is shutting down")
         finally:
@@ -560,7 +590,7 @@ def mirror_too_large(cell):
     ends(cell, problem)
 
 
-@cause("cannot_mirror", "No node can hold mirrored volumes.", "Install what the message names.")
+@cause("cannot_mirror", "No node can hold mirrored volumes.", "Install or repair what the message names.")
 def cannot_mirror(cell):
     program = "$(PATH=$PATH:/sbin:/usr/sbin; realpath $(which mkfs.ext4))"
     cell.lab("kill h1")
@@ -568,7 +598,7 @@ def cannot_mirror(cell):
     cell.lab("start h1")
     cell.run(job("db", task=MIRROR))
     problem = why(cell, "db", r"h1 cannot hold volumes with `copies = 2`")
-    problem.says("e2fsprogs")
+    problem.says("mkfs.ext4")
     cell.sh(f"umount {program}")
     # The node would notice by itself within a minute, which the entry for the kind `cannot_mirror` tests.
     cell.lab("kill h1")
@@ -684,14 +714,14 @@ def handover(cell):
     runs(cell, "db", on="h2" if primary == "h1" else "h1")
 
 
-@cause("disruption_limit", TURN, STEP_FIX)
+@cause("disruption_limit", TURN, STEP_FIX, hosts=2)
 def one_at_a_time(cell):
     open_gate(cell)
     stays_ready = 'ready = { command = ["sh", "-c", "[ -e /up -o -e /gate/open ] && touch /up"], interval = "200ms" }'
-    start(cell, job("web", "count = 2\nupdate = { stages = [2], start_first = false }", gate(cell) + stays_ready))
+    only_on(cell, "web", "h2", "count = 2", task=gate(cell) + stays_ready)
     cell.covey("wait web")
     (cell.directory / "gate/open").unlink()
-    cell.covey("set web task.env.V=2")
+    cell.covey("node drain h2")
     problem = why(cell, "web/1", r"is replaced after index \d has settled")
     open_gate(cell)
     ends(cell, problem)
@@ -792,14 +822,14 @@ FROZEN_FIX = "Thaw the cell, or restart or resume only that job."
 
 
 def frozen_task(cell):
-    start(cell, job("web", memory="3GiB"))
-    cell.covey("node drain h1 --deadline 1s")
-    runs(cell, "web", "pending")
+    node = follower(cell)
+    only_on(cell, "web", node)
+    cell.covey("wait web")
     cell.covey("cell freeze")
-    cell.covey("node undrain h1")
+    cell.lab("crash", node)
 
 
-@kind("freeze", cause=FROZEN, fix=FROZEN_FIX)
+@kind("freeze", cause=FROZEN, fix=FROZEN_FIX, hosts=3)
 def thaw(cell):
     frozen_task(cell)
     problem = cell.expect(r"waiting for its end: 1 task")
@@ -809,13 +839,13 @@ def thaw(cell):
     runs(cell, "web")
 
 
-@cause("frozen", FROZEN, FROZEN_FIX)
+@cause("frozen", FROZEN, FROZEN_FIX, hosts=3)
 def place_despite_freeze(cell):
     frozen_task(cell)
     fixes(cell, "web", r"it gets no node while the cell is frozen", "covey restart")
 
 
-@cause("frozen", FROZEN, FROZEN_FIX)
+@cause("frozen", FROZEN, FROZEN_FIX, hosts=3)
 def thaw_for_task(cell):
     frozen_task(cell)
     fixes(cell, "web", r"it gets no node while the cell is frozen", "covey cell thaw")
@@ -835,12 +865,10 @@ BRAKE_FIX = "Wait. If the nodes are really down, raise `brake-rate`."
 
 
 def lose_nodes(cell):
-    """Two of five voters may be lost."""
     cell.covey("cell set brake-nodes=2 brake-rate=1")
-    lost = [node["name"] for node in cell.json("node ls")["items"] if not node.get("voter")]
-    cell.covey(f"node label {lost[0]} side=far")
-    cell.covey(f"node label {lost[1]} side=far")
-    cell.via = next(node["name"] for node in cell.json("node ls")["items"] if node.get("voter"))
+    lost = [node["name"] for node in cell.json("node ls")["items"] if not node["placer"] and node["name"] != cell.via][:2]
+    for node in lost:
+        cell.covey(f"node label {node} side=far")
     start(cell, job("web", 'count = 12\nspread = []\nprefer = ["side=far"]'))
     for node in lost:
         cell.lab("crash", node)
