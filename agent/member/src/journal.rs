@@ -257,6 +257,12 @@ impl Journal {
         }
     }
 
+    /// Forgets the limits that `owner` has reached, because they have changed. One that still holds is reported again.
+    pub fn forget_tenant_limits(&self, owner: &str) {
+        locked(&self.state).tenant_limits.reports.retain(|(other, _), _| other != owner);
+        self.request_self_check();
+    }
+
     /// Sets whether `owner` is a tenant, whose events are dropped beyond a rate.
     pub fn set_tenant(&self, owner: &str, is_tenant: bool) {
         let mut state = locked(&self.state);

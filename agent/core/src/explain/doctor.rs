@@ -269,7 +269,8 @@ fn failing_receivers(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
             "its notifications are not delivered, and covey keeps retrying; queued alerts: {waiting}"
         );
         let hint = format!(
-            "repair it, give it another URL with covey cell alert set, or: covey cell alert rm --receiver {name}"
+            "repair it, give it another URL with covey cell alert set, \
+             or remove it with its queued alerts: covey cell alert rm --receiver {name}"
         );
         let problem = at_risk(ProblemKind::Receiver, Vec::new(), text, &means, &hint);
         Some(problem.with_fix("covey cell alert ls", "shows the receivers and their queued alerts"))
@@ -283,10 +284,11 @@ fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
     let rules = ledger.alert_rules();
     let idle = rules.iter().filter(|it| ledger.check_rule(&it.owner, &it.rule).is_err());
     let idle: Vec<String> = idle.map(|it| format!("{}/{}", it.owner, it.rule.name)).collect();
-    if !idle.is_empty() {
+    if let Some(first) = idle.first() {
         let text = format!("alert rules refer to jobs that do not exist or have no metrics: {}", list(&idle));
-        let hint = "covey cell alert ls shows details; covey cell alert rm deletes a rule";
-        found.push(note(ProblemKind::AlertRule, Vec::new(), text, "these rules have no data", hint));
+        let hint =
+            format!("covey cell alert ls shows details; covey cell alert rm {first} deletes that rule");
+        found.push(note(ProblemKind::AlertRule, Vec::new(), text, "these rules have no data", &hint));
     }
     if ledger.settings.alerts.receivers.is_empty() && ledger.alerts.alerts.values().any(|it| it.is_firing()) {
         let text = "alerts are firing, but the cell has no receiver".to_owned();
@@ -442,12 +444,9 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Problem> {
     if *max_connections > 0 && tracked_connections.saturating_mul(100) / max_connections > MAX_TRACKED_PERCENT
     {
         let text = format!("{name} tracks {tracked_connections} connections (limit {max_connections})");
-        let means =
-            "when the table is full, the kernel drops all new connections, those of other programs too";
-        let hint = format!(
-            "sysctl -w net.netfilter.nf_conntrack_max={}; a record takes about 300 bytes",
-            max_connections * 4
-        );
+        let means = "when the table is full, the kernel drops all new connections, those of other programs too; \
+                     a larger table costs about 300 bytes for each connection";
+        let hint = format!("sysctl -w net.netfilter.nf_conntrack_max={}", max_connections * 4);
         found.push(broken(ProblemKind::Connections, vec![name.clone()], text, means, &hint));
     }
     if !short_timeouts.is_empty() {
@@ -484,8 +483,10 @@ fn overload_finding(node: &str, overload: ProxyOverload) -> Problem {
         return broken(ProblemKind::ProxyOverload, nodes, text, means, raise);
     }
     let text = format!("a client has used up its share of the {limit} connections of the proxy on {node}");
-    let hint =
-        format!("{raise}; if the client is your load balancer: covey cell set trusted-proxies=NETWORK");
+    let hint = format!(
+        "{raise}; if the client is your load balancer, and you trust it to state its clients' addresses: \
+         covey cell set trusted-proxies=NETWORK"
+    );
     let means = "the node has refused further connections of that client";
     note(ProblemKind::ProxyClient, nodes, text, means, &hint)
 }

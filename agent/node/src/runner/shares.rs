@@ -108,15 +108,20 @@ impl Shares {
     fn owners(&self) -> BTreeSet<String> {
         locked(&self.runs).values().map(|share| share.owner.clone()).collect()
     }
-
-    fn set_ceilings(&self, owner: &str, ceilings: NodeCeilings) {
-        for share in locked(&self.runs).values_mut().filter(|share| share.owner == owner) {
-            share.ceilings = ceilings;
-        }
-    }
 }
 
 impl Containers {
+    fn set_ceilings(&self, owner: &str, ceilings: NodeCeilings) {
+        let mut has_changed = false;
+        for share in locked(&self.shares.runs).values_mut().filter(|share| share.owner == owner) {
+            has_changed |= share.ceilings != ceilings;
+            share.ceilings = ceilings;
+        }
+        if has_changed {
+            self.files.journal.forget_tenant_limits(owner);
+        }
+    }
+
     /// Registers a run that is about to start. For a tenant's run, this reduces the log size in `config` to what
     /// the tenant has left.
     pub(super) fn reserve_share(&self, start: &StartRun, config: &mut BundleConfig) {
@@ -128,7 +133,7 @@ impl Containers {
         self.files.journal.set_tenant(owner, start.spec.ceilings.is_some());
         let Some(offered) = start.spec.ceilings else { return };
         let ceilings = self.ceilings_in_ledger(owner).unwrap_or(offered);
-        self.shares.set_ceilings(owner, ceilings);
+        self.set_ceilings(owner, ceilings);
         let log_limit = self.log_limit(ceilings);
         // The other half is for the logs of ended runs.
         let pool = log_limit / 2;
@@ -255,7 +260,7 @@ impl Containers {
         for owner in self.shares.owners() {
             self.files.journal.set_tenant(&owner, true);
             if let Some(ceilings) = self.ceilings_in_ledger(&owner) {
-                self.shares.set_ceilings(&owner, ceilings);
+                self.set_ceilings(&owner, ceilings);
             }
             self.review_processes(&owner);
         }

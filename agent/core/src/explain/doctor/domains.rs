@@ -62,8 +62,9 @@ fn closed_path_notes(domains: &Domains) -> Vec<Problem> {
     {
         if let Some(wider) = running.find(&route.name, &route.path).filter(|it| !it.is_same(route)) {
             let text = format!("the protected route {route} is closed, because {job} is stopped");
-            let hint =
-                format!("covey start {job}; after covey rm {job}, the route {wider} gets these requests");
+            let hint = format!(
+                "covey start {job}; after covey rm {job}, the route {wider} gets these requests, without this protection"
+            );
             notes.push(note(ProblemKind::Domain, Vec::new(), text, "its clients get HTTP status 503", &hint));
         }
     }

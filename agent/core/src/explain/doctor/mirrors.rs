@@ -43,9 +43,11 @@ pub(crate) fn state(mirror: &TaskMirror) -> Option<Problem> {
     match status.state.known()? {
         MirrorState::Degraded if status.differing_bytes.is_some() => {
             problem.effect = "one of the disks has damaged its copy, and covey cannot tell which".into();
+            let verify = format!("covey volume verify {owner}/{job}/{index}");
+            let problem = problem.with_fix(&verify, "compares the copies again, and changes nothing");
             return Some(problem.with_fix(
-                format!("covey volume verify {owner}/{job}/{index} --repair"),
-                "overwrites the secondary; first check that the task's data is intact",
+                format!("{verify} --repair"),
+                "overwrites the secondary, which may be the intact copy; first check that the task's data is intact",
             ));
         }
         MirrorState::Degraded if status.secondary.is_some() => {

@@ -385,7 +385,13 @@ impl<'a> Job<'a> {
         if report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Disk) && report.request.get(DISK) > 0
         {
             let doubled = report.request.get(DISK).saturating_mul(2);
-            found.fix(self.set_limit(DISK, doubled), "doubles the limit");
+            let command = self.set_limit(DISK, doubled);
+            let record = &self.census.wanted.record;
+            if record.is_ended() && record.run.is_none() {
+                found.fix(format!("{command} --again"), "doubles the limit; all tasks run again");
+            } else {
+                found.fix(command, "doubles the limit");
+            }
         }
         let previous = if report.restarts > 1 && !report.state.is_final() { "--previous " } else { "" };
         found.fix(format!("covey logs {previous}{name}"), "shows the output of a failed run");
