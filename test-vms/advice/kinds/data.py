@@ -170,7 +170,7 @@ def not_restored(cell):
     cell.lab("up", "--hosts", 1, "--binary", cell.binary)
     cell.load_image("app:1")
     set_store(cell)
-    cell.covey("cell snapshot restore saved")
+    cell.covey("cell snapshot restore saved --yes")
     problem = cell.expect(r"its volume data has not been restored")
     cell.follow(problem, "covey volume restore")
     has_notes(cell, "first")

@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import time
 from pathlib import Path
 
 from catalogue import kind
@@ -262,6 +263,10 @@ def start_acme(cell, points_to):
 def order_certificate(cell):
     cell.covey("cell set acme=https://127.0.0.1:14000/dir acme-ca=acme.pem")
     cell.run(site('"example.org"'))
+    # The third order is due four minutes after the second, or two minutes after it if the job restarts.
+    cell.expect("order 1 has failed", "doctor")
+    cell.lab("clock h1 120")
+    cell.expect("order 2 has failed", "doctor")
 
 
 @kind("domain/points_elsewhere", cause="The domain does not point to this cell.", fix="Correct its A and AAAA records. `covey restart` then orders the certificate sooner.")
@@ -274,8 +279,10 @@ def points_elsewhere(cell):
     problem = cell.expect(r"example.org of root/web does not point to this cell", "doctor")
     problem.says("point its A and AAAA records")
     cell.write("hosts", "127.0.0.1 example.org\n")
+    # The ACME server keeps names for five seconds.
+    time.sleep(5)
     cell.follow(in_sentence(problem, r"covey restart \S+"), "covey")
-    cell.lab("clock h1 120")
+    cell.lab("clock h1 240")
     answers(cell, "https://example.org/")
     cell.expect_gone(problem)
 
@@ -289,7 +296,7 @@ def acme_server_down(cell):
     problem.says("check the ACME server")
     start_acme(cell, "127.0.0.1")
     cell.follow(in_sentence(problem, r"covey restart \S+"), "covey")
-    cell.lab("clock h1 120")
+    cell.lab("clock h1 240")
     answers(cell, "https://example.org/")
     cell.expect_gone(problem)
 

@@ -7,6 +7,7 @@ use std::{
 
 use agent_core::network::domains::proxy::shedding::Pressure;
 use host::sync::locked;
+use model::network::IpNet;
 use oci_network::Admission;
 use tokio::sync::Notify;
 use wire::diagnosis::ProxyOverload;
@@ -31,6 +32,7 @@ impl ProxyLoad {
 #[derive(Default)]
 pub(crate) struct History {
     limit: u32,
+    trusted: Vec<IpNet>,
     counters: Option<Admission>,
     full_at: Option<Instant>,
     over_share_at: Option<Instant>,
@@ -54,7 +56,7 @@ impl History {
         open: impl Fn() -> usize,
     ) -> bool {
         if self.limit != limit {
-            *self = History { limit, ..History::default() };
+            *self = History { limit, trusted: self.trusted.clone(), ..History::default() };
         }
         let before = self.counters.replace(counters).unwrap_or(counters);
         if counters.over_share > before.over_share {
@@ -71,6 +73,14 @@ impl History {
             self.suspended_at = None;
         }
         suspends
+    }
+
+    /// Forgets the refusals of single clients when the load balancers change, because those have no share.
+    pub(crate) fn set_trusted(&mut self, trusted: &[IpNet]) {
+        if self.trusted != trusted {
+            self.trusted = trusted.to_vec();
+            self.over_share_at = None;
+        }
     }
 
     fn overload(&self, now: Instant) -> Option<ProxyOverload> {

@@ -150,6 +150,7 @@ impl Containers {
         };
         let result = self.networks.limit_connections(&limits).and_then(|counters| {
             let suspends = history.observe(limits.total, counters, Instant::now(), open_connections);
+            history.set_trusted(&limits.trusted);
             if suspends == counters.is_total_suspended {
                 return Ok(());
             }
