@@ -68,6 +68,12 @@ impl Images {
         }
         self.check_possession(&reference, manifests).boxed().await?;
         let mut phase = self.fetch(text, digest);
+        // A task's fetch may be pausing after a failure, which says nothing about the registry now.
+        let is_pausing = matches!(*phase.borrow_and_update(), FetchPhase::Waiting(_));
+        if is_pausing {
+            self.notify_changed();
+            phase.changed().await.map_err(agent_ending)?;
+        }
         let fetched = loop {
             let now = phase.borrow_and_update().clone();
             match now {

@@ -1,6 +1,8 @@
 """Volumes, mirrors, backups, and the limits of tenants."""
 
+import itertools
 import re
+import time
 
 from catalogue import kind
 from cell import IDLE
@@ -54,9 +56,9 @@ def wait_mirror(cell, state):
     return cell.until(seen, f"the mirror to be {state}")
 
 
-def start_mirrored(cell, top=AWAY, volume=MIRRORED):
+def start_mirrored(cell, top=AWAY):
     """Returns the nodes of the primary and of the secondary."""
-    cell.run(db(volume, top), wait=True)
+    cell.run(db(MIRRORED, top), wait=True)
     add_note(cell, "first")
     mirror = wait_mirror(cell, "in_sync")
     return mirror["primary"], mirror["secondary"]
@@ -216,10 +218,10 @@ def promote_old_copy(cell):
 
 @kind("volume_unavailable/partly_mirrored", cause="A mirrored task cannot fail over, because it also has unmirrored data.", fix="Bring back the node. " + PROMOTE, hosts=3)
 def partly_mirrored(cell):
-    path = cell.write("host/file", "").parent
-    primary, _ = start_mirrored(cell, volume=f'{MIRRORED}, {{ host = "{path}", path = "/host", stay = true }}')
+    primary, _ = start_mirrored(cell)
+    cell.run(job(f'command = {IDLE}\nsidecar_of = "db"\nshare = ["network"]\nvolumes = [{PLAIN}]', name="side"), wait=True)
     cell.lab("crash", primary)
-    follow_promotion(cell, cell.expect(r"also depends on unmirrored data"), "first")
+    follow_promotion(cell, cell.expect(r"waits for data.*also depends on unmirrored data"), "first")
 
 
 @kind("volume_unavailable/copy_failed", cause="The only copy of a mirrored volume is unusable.", fix="Bring back its disk.")
@@ -343,7 +345,7 @@ def resyncing(cell):
     start_mirrored(cell, 'prefer = ["node=h1"]')
     cell.lab("crash h2")
     cell.covey("exec db -- dd if=/dev/urandom of=/data/more bs=1M count=12 conv=fsync")
-    cell.lab("rate h1 16mbit")
+    cell.lab("rate h1 16")
     cell.lab("boot h2")
     problem = cell.expect(r"the volumes of root/db/0 are resyncing", "doctor")
     shows(cell, problem, "covey volume ls", "resyncing")
@@ -354,8 +356,8 @@ def resyncing(cell):
 @kind("volume_problem/no_failover", cause="Both copies are in sync, but the task would not fit on the secondary's node.", fix="Make room on that node.", hosts=2)
 def no_failover(cell):
     start_mirrored(cell, 'prefer = ["node=h1"]')
-    cell.covey("set db task.memory=2500MiB --wait")
     cell.run(job(f'command = {IDLE}\nmemory = "2500MiB"', 'require = ["node=h2"]'), wait=True)
+    cell.covey("set db task.memory=2500MiB")
     problem = cell.expect(r"there is no failover", "doctor")
     problem.says("make room on a node")
     cell.covey("stop web")
@@ -375,7 +377,7 @@ def cannot_mirror(cell):
     wait_mirror(cell, "in_sync")
 
 
-@kind("unknown_copy", cause="A node has a copy of mirrored volumes that no task uses.", fix="If you do not need its data, delete its directory.")
+@kind("unknown_copy", cause="A node has a copy of mirrored volumes that no task uses.", fix="If you do not need its data, delete its directory and restart the agent.")
 def unknown_copy(cell):
     cell.run(db(MIRRORED), wait=True)
     cell.covey("stop db --wait")
@@ -387,7 +389,11 @@ def unknown_copy(cell):
     problem = cell.expect(r"h1 has a copy of mirrored volumes that no task uses", "doctor")
     directory = problem.says(r"is in (mirrors/\S+) in the node's data directory.*do not need the data, delete that directory")[1]
     cell.sh(f"rm -r {data_of(cell, 'h1')}/{directory}")
+    cell.lab("kill h1")
+    cell.lab("start h1")
+    cell.expect("there is no second copy", "doctor")
     cell.expect_gone(problem)
+    problem.says("and restart the agent")
 
 
 @kind("backup_store", cause="Backups are scheduled, but the cell has no store.", fix="Set one with `covey volume store`.")
@@ -416,7 +422,14 @@ def snapshot_failed(cell):
     store = cell.directory / "store"
     store.rename(cell.directory / "away")
     cell.covey("cell snapshot schedule '@every 10m'")
-    cell.lab("clock h1 700")
+    shifts = itertools.count(700, 700)
+
+    def is_due():
+        cell.lab("clock", "h1", next(shifts))
+        time.sleep(3)
+        return "scheduled snapshot" in cell.covey("cell doctor", check=False)
+
+    cell.until(is_due, "the snapshot to be due")
     problem = cell.expect(r"the scheduled snapshot of the cell on h1 has failed", "doctor")
     (cell.directory / "away").rename(store)
     cell.follow(in_sentence(problem, r"covey cell snapshot save \S+"), "covey")

@@ -197,13 +197,18 @@ def oom_at_limit(cell):
     works(cell, problem)
 
 
-@kind("oom_kills/node", cause="The kernel has killed a process because the node was out of memory.", fix="Run fewer tasks there, or add a node.", lab_options=["--memory", "512MiB"])
+@kind("oom_kills/node", cause="The kernel has killed a process because the node was out of memory.", fix="Run fewer tasks there, or add a node.")
 def oom_on_node(cell):
-    hog = shell("sleep 3; dd if=/dev/zero bs=280M count=1 | sleep 9999 & sleep 9999")
-    cell.run(job(f"{hog}\nmemory = {{ max = '400MiB' }}", "count = 2"), wait=True)
+    cell.run(job(f'command = {IDLE}\nmemory = "256MiB"', 'band = "batch"'), wait=True)
+    # A limit on the cgroup above the task acts faster than the node can evict it.
+    pid = cell.json("task ls web")["items"][0]["pid"]
+    cgroups = dict(line.split(":")[1:] for line in Path(f"/proc/{pid}/cgroup").read_text().split())
+    limit = f"memory{cgroups['memory']}/../memory.limit_in_bytes" if "memory" in cgroups else f".{cgroups['']}/../memory.max"
+    Path("/sys/fs/cgroup", limit).write_text(str(32 << 20))
+    cell.covey("exec web -- dd if=/dev/zero of=/dev/null bs=100M count=1", check=False)
     problem = cell.expect(r"since h1 was out of memory", "doctor", timeout=20)
     problem.says("run fewer there")
-    assert "web" in cell.follow(in_sentence(problem, "covey report top"), "covey")
+    assert "web" in cell.sh("timeout 3 " + problem.says("covey report top")[0], check=False)
     cell.covey("stop web")
     cell.expect_gone(problem)
 

@@ -266,6 +266,8 @@ def order_certificate(cell):
     # The third order is due four minutes after the second, or two minutes after it if the job restarts.
     cell.expect("order 1 has failed", "doctor")
     cell.lab("clock h1 120")
+    # The placer looks at its clock only after a change.
+    cell.covey("restart web")
     cell.expect("order 2 has failed", "doctor")
 
 
@@ -281,10 +283,10 @@ def points_elsewhere(cell):
     cell.write("hosts", "127.0.0.1 example.org\n")
     # The ACME server keeps names for five seconds.
     time.sleep(5)
-    cell.follow(in_sentence(problem, r"covey restart \S+"), "covey")
     cell.lab("clock h1 240")
-    answers(cell, "https://example.org/")
+    cell.follow(in_sentence(problem, r"covey restart \S+"), "covey")
     cell.expect_gone(problem)
+    answers(cell, "https://example.org/")
 
 
 @kind("certificate/acme_server", cause="The ACME server does not issue a certificate.", fix="Check the server. `covey restart` then orders the certificate sooner.")
@@ -295,10 +297,10 @@ def acme_server_down(cell):
     problem = cell.expect(r"example.org of root/web gets no certificate", "doctor")
     problem.says("check the ACME server")
     start_acme(cell, "127.0.0.1")
-    cell.follow(in_sentence(problem, r"covey restart \S+"), "covey")
     cell.lab("clock h1 240")
-    answers(cell, "https://example.org/")
+    cell.follow(in_sentence(problem, r"covey restart \S+"), "covey")
     cell.expect_gone(problem)
+    answers(cell, "https://example.org/")
 
 
 @kind("certificate/expires", cause="A certificate from a secret expires soon.", fix="Store a new one with the printed `covey secret set`.")

@@ -26,7 +26,7 @@ pub(super) fn findings(issue: &MirrorIssue) -> Vec<Problem> {
             "covey keeps the copy, because it may have data that exists nowhere else, for example after a recovery",
             &format!(
                 "the ext4 disk image is in mirrors/{id} in the node's data directory; \
-                 if this note persists and you do not need the data, delete that directory"
+                 if this note persists and you do not need the data, delete that directory and restart the agent"
             ),
         )],
     }
