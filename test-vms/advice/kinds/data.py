@@ -358,7 +358,7 @@ def no_failover(cell):
     start_mirrored(cell, 'prefer = ["node=h1"]')
     cell.run(job(f'command = {IDLE}\nmemory = "2500MiB"', 'require = ["node=h2"]'), wait=True)
     cell.covey("set db task.memory=2500MiB")
-    problem = cell.expect(r"there is no failover", "doctor")
+    problem = cell.expect(r"a failover could not start the task on h2: memory", "doctor")
     problem.says("make room on a node")
     cell.covey("stop web")
     cell.expect_gone(problem)

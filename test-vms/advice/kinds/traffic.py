@@ -260,14 +260,21 @@ def start_acme(cell, points_to):
     cell.until(lambda: "newOrder" in cell.sh("curl -sk https://127.0.0.1:14000/dir", check=False), "the ACME server")
 
 
+def shift_clock(cell, seconds):
+    cell.lab("clock", "h1", seconds)
+    # The agent checks its clock every two seconds.
+    time.sleep(3)
+
+
 def order_certificate(cell):
     cell.covey("cell set acme=https://127.0.0.1:14000/dir acme-ca=acme.pem")
     cell.run(site('"example.org"'))
     # The third order is due four minutes after the second, or two minutes after it if the job restarts.
     cell.expect("order 1 has failed", "doctor")
-    cell.lab("clock h1 120")
-    # The placer looks at its clock only after a change.
-    cell.covey("restart web")
+    shift_clock(cell, 120)
+    # Without a change, the placer looks for due orders only once a minute.
+    if "due in 0 s" in cell.covey("cell doctor", check=False):
+        cell.covey("restart web")
     cell.expect("order 2 has failed", "doctor")
 
 
@@ -283,7 +290,7 @@ def points_elsewhere(cell):
     cell.write("hosts", "127.0.0.1 example.org\n")
     # The ACME server keeps names for five seconds.
     time.sleep(5)
-    cell.lab("clock h1 240")
+    shift_clock(cell, 240)
     cell.follow(in_sentence(problem, r"covey restart \S+"), "covey")
     cell.expect_gone(problem)
     answers(cell, "https://example.org/")
@@ -297,7 +304,7 @@ def acme_server_down(cell):
     problem = cell.expect(r"example.org of root/web gets no certificate", "doctor")
     problem.says("check the ACME server")
     start_acme(cell, "127.0.0.1")
-    cell.lab("clock h1 240")
+    shift_clock(cell, 240)
     cell.follow(in_sentence(problem, r"covey restart \S+"), "covey")
     cell.expect_gone(problem)
     answers(cell, "https://example.org/")
