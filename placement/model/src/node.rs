@@ -100,7 +100,7 @@ impl NodeInfo {
                 "{name} reports a capacity that no machine has ({resource} {amount}), and gets no tasks"
             );
             let hint = format!(
-                "restart its agent with --capacity; if others may control it: covey node rm {name} --force"
+                "restart its agent with --capacity; if others may control it, give it up with its volumes: covey node rm {name} --force"
             );
             let problem = Problem::new(Severity::Broken, ProblemKind::Capacity, cause);
             self.findings.push(Problem { hint, since_ms: Some(wall_ms), ..problem });

@@ -310,7 +310,7 @@ pub(crate) fn rotation_findings(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
     if !missed.is_empty() {
         let address = ledger.placer.and_then(|node| ledger.roster.get(&node)?.addr.as_deref());
         let hint = format!(
-            "make a token with `covey cell token`, then run there: covey cell recover trust {} --token TOKEN; if it is lost: covey node rm",
+            "make a token with `covey cell token`, then run there: covey cell recover trust {} --token TOKEN; if it is lost with its volumes: covey node rm NAME",
             address.unwrap_or("HOST:PORT")
         );
         let text = format!("{} missed a rotation of the cell's authority", list(&missed));
@@ -333,8 +333,7 @@ fn unfinished(ledger: &Ledger, rotation: &Rotation, now_ms: u64) -> Problem {
         "the rotation of the cell's authority that began {} ago is not finished: it waits for {waits_for}",
         approximate_duration(age_ms)
     );
-    let hint =
-        "`covey cell rotate --finish` ends the wait for users; a rotation needs a majority of the voters";
+    let hint = "wait, or end the wait with `covey cell rotate --finish`: users who have not connected since then need a new token; a rotation needs a majority of the voters";
     let found =
         broken(ProblemKind::RotationUnfinished, nodes, text, "the old authority is still accepted", hint);
     let is_stuck = age_ms > rotation.grace_ms.saturating_add(MAX_DELAY_MS);

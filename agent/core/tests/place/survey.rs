@@ -106,6 +106,16 @@ fn a_node_with_an_impossible_capacity_is_named_and_gets_no_tasks() {
 }
 
 #[test]
+fn an_impossible_capacity_is_no_problem_once_the_node_reports_a_real_one() {
+    let mut cell = Cell::new(3);
+    cell.submit("web", 3, "500m", json!({}));
+    cell.change("web", 0, |node, _| node.info.capacity = Resources::new(u64::MAX, u64::MAX));
+    assert!(cell.only_problem().contains("reports a capacity that no machine has"));
+    cell.change("web", 0, |node, _| node.info.capacity = Resources::new(2_000, 8 << 30));
+    assert!(cell.problems().is_empty(), "{:?}", cell.problems());
+}
+
+#[test]
 fn a_dead_rack_is_one_problem_with_all_its_tasks() {
     let mut cell = Cell::new(12);
     (0..12).for_each(|job| cell.submit(&format!("j{job}"), 1, "2", json!({})));

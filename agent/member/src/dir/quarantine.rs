@@ -92,6 +92,6 @@ pub fn warnings(data: &Path) -> impl Iterator<Item = String> {
     EFFECTS.into_iter().filter_map(move |(name, effect)| {
         let path = Some(directory.join(name)).filter(|path| path.exists())?;
         let name = name.replace(".replaced", ".json");
-        Some(format!("{name} could not be read, and is quarantined as {}: {effect}", path.display()))
+        Some(format!("{name} could not be read, and is quarantined as {}: {effect}; delete it once you no longer need it", path.display()))
     })
 }

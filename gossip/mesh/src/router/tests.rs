@@ -181,6 +181,15 @@ fn a_removed_peer_loses_its_session_and_gets_no_new_one() {
 }
 
 #[test]
+fn rejected_packets_are_forgotten_after_their_sender_has_stopped() {
+    let mut two = Node::new(2, &[3]);
+    two.receive(1, &Node::new(1, &[2]).datagram_for(2));
+    assert_eq!(two.router.rejected.unknown_sender, 1);
+    two.wait(REPORT_TIME);
+    assert_eq!(two.router.rejected, Rejected::default());
+}
+
+#[test]
 fn an_old_timestamp_is_accepted_only_after_the_epoch_has_risen() {
     let mut rebooted = Node::new(1, &[2]);
     let old_initiation = rebooted.datagram_for(2);

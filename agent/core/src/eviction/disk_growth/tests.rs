@@ -181,3 +181,25 @@ fn steady_growth_is_predicted_with_the_name_of_the_grower() {
     node.repeat(130, |_| {});
     assert_eq!(node.growth.forecast(), None);
 }
+
+#[test]
+fn a_forecast_ends_when_space_is_freed_or_the_growing_volume_has_moved() {
+    let growing = || {
+        let mut node = Node::new(2, 3_000);
+        for _ in 0..300 {
+            node.grow_volume(1, 1);
+            node.check();
+        }
+        assert_eq!(node.growth.forecast().unwrap().grower.as_deref(), Some("ann/db/1"));
+        node
+    };
+    let mut moved = growing();
+    moved.tasks.pop();
+    moved.repeat(130, |_| {});
+    assert_eq!(moved.growth.forecast(), None);
+
+    let mut enlarged = growing();
+    enlarged.free += 1_000_000 * MIB;
+    enlarged.repeat(130, |node| node.grow_volume(1, 1));
+    assert_eq!(enlarged.growth.forecast(), None);
+}

@@ -39,6 +39,9 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Problem>) {
         // Check whether any other node can reach this one.
         let is_reached = |reach: &Reachability| reach.node == *node && reach.rtt_us.is_some();
         let reached = facts.examined.values().filter(|other| other.peers.iter().any(is_reached));
+        // If this node's own ping was answered, the network is not the cause.
+        let answers_pings =
+            facts.examined.get(&facts.this_node).is_some_and(|me| me.peers.iter().any(is_reached));
         let reached = facts.names(reached.map(|other| other.node));
         found.push(if facts.clock_conflicts.contains(node) {
             clock_conflict(&name, moves)
@@ -49,7 +52,7 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Problem>) {
             let means = format!("the two cells refuse each other's certificates; {moves}");
             let hint = format!("start the agent of {name} with its data directory; if that is lost: covey node rm {name}, then join with an empty one");
             broken(ProblemKind::OtherCell, vec![name.clone()], text, &means, &hint)
-        } else if !reached.is_empty() {
+        } else if !reached.is_empty() && !answers_pings {
             let text = format!(
                 "{name} answers {}, but not {}: {why}",
                 list(&reached),
@@ -58,7 +61,7 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Problem>) {
             let means = "requests about it that are sent to this node are slow or fail";
             let hint = "allow UDP between the two nodes in both directions (port 7411 unless --listen says otherwise)";
             broken(ProblemKind::Unreachable, vec![name], text, means, hint)
-        } else if facts.alive.contains(node) {
+        } else if answers_pings || facts.alive.contains(node) {
             let text = format!("{name} is up but answers no requests: {why}");
             let means = "its agent hangs or gets no CPU; its tasks continue, and no new ones are placed there";
             let hint = "check its agent's log and restart the agent: containers are not affected";

@@ -97,7 +97,7 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
         let text = format!("the disk of {name} has failed, and accepts no writes");
         let means = "tasks with unmirrored volumes there cannot write; all other tasks move to other nodes if they can";
         let hint = format!(
-            "read the kernel's log on {name} (dmesg), repair its file system (fsck) and reboot it; to save a task's files first, use covey task cp"
+            "save the files that you need with covey task cp; then read the kernel's log on {name} (dmesg), repair its file system (fsck, which can lose files) and reboot it"
         );
         found.push(broken(ProblemKind::DiskFailed, vec![name.clone()], text, means, &hint));
     } else if node.ledger_failed {

@@ -38,7 +38,10 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Problem>) {
         names.sort();
         let text = format!("unreachable since the recovery: {}", list(&names));
         let means = "they may still run tasks behind a network failure, so no strict singleton is restarted";
-        let hint = format!("start them; or, if they are off: covey cell recover --off {}", names.join(","));
+        let hint = format!(
+            "start them; or, only if they are off, since a strict singleton could otherwise run twice: covey cell recover --off {}",
+            names.join(",")
+        );
         found.push(note(ProblemKind::Unheard, names, text, means, &hint));
     }
     for (node, text) in facts.examined.values().filter_map(|node| Some((node, node.lost_changes.clone()?))) {

@@ -246,6 +246,10 @@ fn a_cut_is_named_by_its_ends() {
     let found = diagnose(&facts);
     assert_eq!(found[0].kind, ProblemKind::Unreachable);
     assert_eq!(found[0].cause, "n3 answers n2, but not n1: no answer in 3 s");
+
+    // If it answers the querying node's pings, its agent hangs.
+    facts.node(1).peers[1].rtt_us = Some(300);
+    assert_eq!(diagnose(&facts)[0].kind, ProblemKind::NotAnswering);
 }
 
 #[test]

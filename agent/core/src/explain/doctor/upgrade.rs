@@ -10,7 +10,7 @@ pub(super) fn unfinished(facts: &CellFacts) -> Option<Problem> {
     let text = format!("the ledger has level {}, and the nodes know {known}", facts.ledger_level);
     let means =
         "a downgrade is still possible; features of the new version that change the ledger are refused";
-    let hint = "covey cell upgrade --finish; or wait: the level rises a day after the last node was upgraded";
+    let hint = "wait: the level rises a day after the last node was upgraded; or rule out a downgrade now: covey cell upgrade --finish";
     let finding = note(ProblemKind::UpgradeUnfinished, Vec::new(), text, means, hint);
     // A node without a copy of the ledger has no roster.
     (known > facts.ledger_level && !facts.roster.is_empty()).then_some(finding)

@@ -34,7 +34,9 @@ pub fn misplaced(ledger: &Ledger) -> Vec<Problem> {
         let name = &ledger.roster.get(node).filter(|_| !jobs.is_empty())?.name;
         let text = format!("the worker {name} still runs tasks that now need a full node: {}", list(&jobs));
         let means = "it has their secrets, and their volumes are not backed up";
-        let hint = format!("covey node drain {name}, or covey node promote {name}");
+        let hint = format!(
+            "covey node drain {name}; or, if you trust it with the secrets of the whole cell: covey node promote {name}"
+        );
         Some(broken(ProblemKind::OnWorker, vec![name.clone()], text, means, &hint))
     };
     ledger.entrusted.iter().filter_map(of_worker).collect()

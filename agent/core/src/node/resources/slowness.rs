@@ -158,6 +158,27 @@ mod tests {
     }
 
     #[test]
+    fn a_node_is_not_slow_half_an_hour_after_the_cause_has_ended() {
+        let causes = [
+            (SlowPart::Cpu, cpu(0, 0), cpu(500, 0)),
+            (SlowPart::Disk, disk(100, 1 << 20), disk(300, 1 << 20)),
+        ];
+        for (part, normal, slowed) in causes {
+            let mut detector = SlownessDetector::default();
+            let mut now_ms = 0;
+            for (minutes, pressure, verdict) in
+                [(10, &normal, None), (10, &slowed, Some(part)), (31, &normal, None)]
+            {
+                for _ in 0..minutes * 6 {
+                    now_ms += 10_000;
+                    detector.observe(0, pressure, 100, now_ms);
+                }
+                assert_eq!(detector.slow_part(now_ms), verdict);
+            }
+        }
+    }
+
+    #[test]
     fn the_verdict_outlasts_the_tasks_by_half_an_hour() {
         let mut detector = SlownessDetector::default();
         (0..=300_000).step_by(10_000).for_each(|now_ms| detector.observe(0, &cpu(500, 0), 100, now_ms));
