@@ -248,7 +248,7 @@ fn minority(
         voters.len(),
         missing.join(", ")
     );
-    let hint = "repair the network or start these nodes; if they are one side of a network partition, that side accepts changes; if they have new addresses: covey node reach ADDRESSES; if they are lost: covey cell recover";
+    let hint = "repair the network or start these nodes; if they are one side of a network partition, that side accepts changes; if they have new addresses: covey node reach ADDRESSES; if they are lost: covey cell recover, which can lose the latest changes";
     Some(Refusal::new(ErrorCode::NoQuorum, message, Some(hint)))
 }
 

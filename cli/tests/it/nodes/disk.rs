@@ -64,7 +64,7 @@ impl Disk {
         let all = fs::read_to_string(&file).unwrap_or_default();
         let used = all.split(['[', ']']).nth(1).unwrap_or_default().to_owned();
         fs::write(&file, scheduler).unwrap();
-        self.scheduler = Some((file, used));
+        self.scheduler.get_or_insert((file, used));
     }
 
     /// Writes a file that does not belong to covey, until only `left` bytes are free. The agent sees that as one step.
@@ -254,6 +254,18 @@ fn doctor_names_a_disk_whose_scheduler_has_no_weights() {
     disk.use_scheduler("none");
     let node = Node::start_in(dir, "cpu=4,memory=1GiB");
     assert!(doctor_has_a_hint_about_the_disk(&node));
+}
+
+#[testing::needs(root, tools, bfq)]
+#[test]
+fn the_hint_about_weights_ends_when_the_disk_gets_bfq() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk = Disk::mount(&dir.path().join("data"), 2 << 10);
+    disk.use_scheduler("none");
+    let node = Node::start_in(dir, "cpu=4,memory=1GiB");
+    assert!(doctor_has_a_hint_about_the_disk(&node));
+    disk.use_scheduler("bfq");
+    assert!(!doctor_has_a_hint_about_the_disk(&node));
 }
 
 #[testing::needs(root, tools, bfq)]

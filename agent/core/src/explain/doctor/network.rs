@@ -50,7 +50,7 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Problem>) {
         } else if facts.other_cells.contains(node) {
             let text = format!("a node of another cell answers at the address of {name}");
             let means = format!("the two cells refuse each other's certificates; {moves}");
-            let hint = format!("start the agent of {name} with its data directory; if that is lost: covey node rm {name}, then join with an empty one");
+            let hint = format!("start the agent of {name} with its data directory; if that is lost with its volumes: covey node rm {name}, then join with an empty one");
             broken(ProblemKind::OtherCell, vec![name.clone()], text, &means, &hint)
         } else if !reached.is_empty() && !answers_pings {
             let text = format!(
@@ -68,7 +68,7 @@ pub(super) fn unresponsive_nodes(facts: &CellFacts, found: &mut Vec<Problem>) {
             broken(ProblemKind::NotAnswering, vec![name.clone()], text, means, hint)
         } else {
             let hint = format!(
-                "start its agent or repair its network; if it has a new address: `covey node reach ADDRESS`; if it never comes back: covey node rm {name}"
+                "start its agent or repair its network; if it has a new address: `covey node reach ADDRESS`; if it never comes back, give it up with its volumes: covey node rm {name}"
             );
             broken(ProblemKind::Gone, vec![name.clone()], format!("{name} is gone: no node reaches it"), moves, &hint)
         });

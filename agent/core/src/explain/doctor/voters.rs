@@ -25,7 +25,7 @@ pub(crate) fn without_placer(answering: usize, all: usize, silent: Vec<String>) 
     let hint = match kind {
         ProblemKind::NoPlacer => "check again in a moment; if it persists, check the voters' logs",
         _ => {
-            "bring back voters until a majority answers; if they have new addresses: `covey node reach ADDRESSES`; if they are lost: covey cell recover"
+            "bring back voters until a majority answers; if they have new addresses: `covey node reach ADDRESSES`; if they are lost: covey cell recover, which can lose the latest changes"
         }
     };
     broken(kind, silent, text, means, hint)
@@ -62,7 +62,7 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Problem>) {
                 "set the clock of its machine"
             }
             false => {
-                "start its agent again, or add a node; if it has a new address: `covey node reach ADDRESS`; if it never comes back: covey node rm NAME"
+                "start its agent again, or add a node; if it has a new address: `covey node reach ADDRESS`; if it never comes back, give it up with its volumes: covey node rm NAME"
             }
         };
         found.push(note(ProblemKind::VoterAway, facts.names(away), text, &means, hint));

@@ -35,7 +35,7 @@ pub fn misplaced(ledger: &Ledger) -> Vec<Problem> {
         let text = format!("the worker {name} still runs tasks that now need a full node: {}", list(&jobs));
         let means = "it has their secrets, and their volumes are not backed up";
         let hint = format!(
-            "covey node drain {name}; or, if you trust it with the secrets of the whole cell: covey node promote {name}"
+            "covey node drain {name}; a task with a volume cannot leave a worker, so undo the change to its job, or, if you trust the node with the secrets of the whole cell: covey node promote {name}"
         );
         Some(broken(ProblemKind::OnWorker, vec![name.clone()], text, means, &hint))
     };

@@ -133,7 +133,7 @@ impl Cell<'_> {
         found.fix("covey cell doctor", "shows which voters to bring back, and why they do not answer");
         if lacks_majority {
             found.fix("covey node reach ADDRESSES", "if the other nodes have new addresses");
-            found.fix("covey cell recover", "on a remaining voter, and only if the others never come back");
+            found.fix("covey cell recover", "on a remaining voter, and only if the others never come back; it can lose the latest changes");
         }
         // Only a placer can tell a task that waits from one that runs on a silent node.
         if let Some((job, _)) = self.add_silent(&mut found, silent) {
@@ -181,7 +181,10 @@ impl Cell<'_> {
                     "shows what happened; check its power, network and agent",
                 );
                 found.fix("covey node reach ADDRESS", "if it has a new address");
-                found.fix(format!("covey node rm {name}"), "only if it never comes back");
+                found.fix(
+                    format!("covey node rm {name}"),
+                    "only if it never comes back; this gives up its volumes",
+                );
             }
             _ => found.fix(
                 "covey cell doctor",
