@@ -10,7 +10,7 @@ use crate::support::{FULL, Site};
 /// the machine's service manager announces a shutdown. An invitation needs a command that waits on the new machine.
 /// A copy of a stack needs a command that deploys to it.
 /// The last four are steps of commands: of `volume rm`, of `volume move`, of `drain`, and of `snapshot save` with a key.
-const WITHOUT_ROUTE: [&str; 21] = [
+const WITHOUT_ROUTE: [&str; 22] = [
     "CopyStack",
     "BeginCopy",
     "RenewCopy",
