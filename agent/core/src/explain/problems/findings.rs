@@ -44,6 +44,9 @@ pub(super) fn reported_by_nodes(view: &View) -> Vec<Found> {
     let merge = |(problem, nodes): (&Problem, BTreeSet<NodeId>)| {
         let mut found = match &problem.owner {
             Some(owner) => tenant_limit(owner, problem),
+            None if problem.kind == ProblemKind::Firewall && opens_firewall(&problem.hint) => {
+                firewall(subject(view, &nodes), problem)
+            }
             // A worker must not be able to raise the alert of any kind that it chooses.
             None => {
                 Found::about(subject(view, &nodes), Problem { kind: ProblemKind::Finding, ..problem.clone() })
@@ -112,6 +115,29 @@ fn facts(view: &View, seen: &Seen) -> CellFacts {
     }
 }
 
+/// Offers the commands of a firewall on a line of their own, so that they can be pasted.
+fn firewall(subject: String, reported: &Problem) -> Found {
+    let problem = Problem { kind: ProblemKind::Finding, ..reported.clone() }
+        .with_fix("covey cell doctor", "checks the firewalls of all nodes")
+        .with_fix(
+            &reported.hint,
+            "as root on that node; lowers security: the firewall no longer filters tasks",
+        );
+    Found::about(subject, problem)
+}
+
+/// A hint may come from a worker, so only these exact commands are offered.
+fn opens_firewall(hint: &str) -> bool {
+    const COMMANDS: [&str; 5] = [
+        "ufw allow in on cv+",
+        "ufw route allow in on cv+",
+        "ufw route allow out on cv+",
+        "firewall-cmd --permanent --zone=trusted --add-interface=cv+",
+        "firewall-cmd --reload",
+    ];
+    hint.split("; ").all(|command| COMMANDS.contains(&command))
+}
+
 /// A node reports a tenant's limit as a note, because the node itself is healthy. The tenant has to wait, though.
 fn tenant_limit(owner: &str, reported: &Problem) -> Found {
     let command = if is_limit_command(&reported.hint) { reported.hint.as_str() } else { "covey cell doctor" };
@@ -136,6 +162,8 @@ mod tests {
 
     #[test]
     fn a_node_cannot_suggest_a_command_of_its_choice() {
+        assert!(opens_firewall("ufw allow in on cv+; ufw route allow out on cv+"));
+        assert!(!opens_firewall("ufw allow in on cv+; ufw disable") && !opens_firewall(""));
         assert!(is_limit_command("covey user quota set ann node-disk=SIZE"));
         assert!(is_limit_command("covey report events --about n1"));
         assert!(!is_limit_command("covey node drain n1"));
