@@ -23,11 +23,11 @@ class Entry:
 ENTRIES = []
 
 
-def kind(name, *, cause, fix, hosts=1, lab_options=(), config="", fresh=True):
+def kind(name, *, cause, fix, hosts=1, lab_options=(), config=""):
     """Decorates a function that gets a `Cell`, plants the fault and follows the advice.
 
     `lab_options` go to `covey-lab up`, and `config` is the TOML configuration of all agents.
-    Each entry gets a new lab, whatever `fresh` says, since that is faster than cleaning one.
+    Each entry gets a new lab, since that is faster than cleaning one.
     """
 
     def register(function):

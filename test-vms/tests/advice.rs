@@ -18,7 +18,7 @@ const MARKER: &str = "<!-- The rest of this page is generated from test-vms/advi
 struct Entry {
     /// `KIND` or `KIND/CAUSE`.
     kind: String,
-    /// `PATH.rs::FUNCTION`, or the path of a script.
+    /// `PATH::FUNCTION`, or the path of a script.
     test: Option<String>,
 }
 
@@ -57,7 +57,7 @@ impl Entry {
 fn exists(test: &str) -> bool {
     match test.split_once("::") {
         Some((file, function)) => fs::read_to_string(in_repository(file))
-            .is_ok_and(|text| text.contains(&format!("fn {function}("))),
+            .is_ok_and(|text| text.contains(&format!("{function}()"))),
         None => test.contains("/scripts/") && in_repository(test).is_file(),
     }
 }

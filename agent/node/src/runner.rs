@@ -424,7 +424,7 @@ impl Runner {
             if !needs_port {
                 let mut opened =
                     Box::pin(probe::until_open(addr, ports, &published, PortsNeeded::One, &pid, || false));
-                if tokio::time::timeout(listeners::EXPLANATION_DELAY, &mut opened).await.is_err() {
+                if timeout(listeners::EXPLANATION_DELAY, &mut opened).await.is_err() {
                     node.tell(Event::Run { run, event: RunEvent::UsesPorts(false) });
                     opened.await;
                     node.tell(Event::Run { run, event: RunEvent::UsesPorts(true) });

@@ -58,9 +58,17 @@ def pair_has_no_connection(cell):
     cut_pair(cell, r"h1 does not reach h2", "h3", r"allow UDP from the first node to the second")
 
 
-@kind("not_reporting", cause="A node is up, but the placer cannot reach it.", fix="Allow UDP 7411 between them in both directions.", hosts=3)
+@kind("not_reporting", cause="A node is up, but the placer cannot reach it.", fix="Allow UDP 7411 between them in both directions.", hosts=2)
 def node_does_not_report(cell):
-    cut_pair(cell, r"h\d is up but does not report to the placer.*cannot reach it", "h3", r"allow UDP 7411 between them")
+    # With h2 as a worker, h1 stays the only voter. Otherwise the placer could move to a node that reaches both.
+    demote(cell, "h2")
+    cell.lab("add h3")
+    wait_settled(cell)
+    cell.lab("cut h1 h2")
+    problem = cell.expect(r"h2 is up but does not report to the placer h1.*cannot reach it", "doctor", "h3")
+    problem.says(r"allow UDP 7411 between them")
+    cell.lab("heal")
+    cell.expect_gone(problem)
 
 
 @kind("not_answering", cause="An agent hangs, or gets no CPU.", fix="Restart the agent. Containers are not affected.", hosts=2)
