@@ -79,7 +79,10 @@ impl Ledger {
                 Err(Refusal::conflict(format_args!("`gang` cannot change before job {key} has ended"), &hint))
             }
             Some(record) => {
-                let answer = record.submit_again(at, key, document, images, again)?;
+                let mut answer = record.submit_again(at, key, document, images.clone(), again)?;
+                if self.level >= LEVEL_2_1 && record.add_variants(at, images) {
+                    answer = record.answer(true);
+                }
                 if matches!(answer, Answer::Done { changed: true, .. }) {
                     record.schedule = schedule;
                     record.stopped_indexes.clear();

@@ -16,7 +16,7 @@ use std::{
 use model::{
     error::Refusal,
     ids::{Generation, JobKey, NodeId, Uid, Version},
-    image::has_same_images,
+    image::{Pinned, has_same_images},
     job::document::with_job_settings,
 };
 use schemars::JsonSchema;
@@ -398,6 +398,20 @@ impl JobRecord {
         self.ready_version.take_if(|ready| *ready > version);
         self.document = document.into();
         self.images = images;
+    }
+
+    /// Adopts images that equal the job's own but support more architectures, which a waiting task may need. This
+    /// makes no new version. Returns whether the job has changed.
+    pub(crate) fn add_variants(&mut self, at: &Context<'_>, images: BTreeMap<String, String>) -> bool {
+        let variants = |images: &BTreeMap<String, String>| -> usize {
+            images.values().map(|image| Pinned(image).manifests().count()).sum()
+        };
+        let has_more = has_same_images(&self.images, &images) && variants(&images) > variants(&self.images);
+        if has_more {
+            self.images = images;
+            self.changed(at.ms);
+        }
+        has_more
     }
 
     /// Changes an existing job. A new version is rolled out by an update if there is a version to roll back

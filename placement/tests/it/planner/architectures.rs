@@ -94,14 +94,14 @@ fn the_index_of_a_jobs_manifest_is_no_new_version_and_restarts_nothing() {
     let mut world = mixed();
     run(&mut world, AMD, json!({"count": 2}));
     let before = world.ledger.jobs[&job("me", "web")].clone();
-    world.entry(submission("web", BOTH, json!({"count": 2})));
-    assert_eq!(world.ledger.jobs[&job("me", "web")], before);
-
-    // With another change the job gets the index.
     let generations = |world: &World| -> Vec<_> {
         world.view.nodes.values().flat_map(|node| node.tasks.values().map(|copy| copy.generation)).collect()
     };
     let running = generations(&world);
+    run(&mut world, BOTH, json!({"count": 2}));
+    assert_eq!(world.ledger.jobs[&job("me", "web")].version, before.version);
+    assert_eq!(generations(&world), running);
+
     run(&mut world, BOTH, json!({"count": 2, "task.cpu": 1}));
     assert_eq!(generations(&world), running);
     assert_eq!(run(&mut world, BOTH, json!({"count": 3, "task.cpu": 1})), [1, 2, 3]);
