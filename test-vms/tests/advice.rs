@@ -56,8 +56,9 @@ impl Entry {
 
 fn exists(test: &str) -> bool {
     match test.split_once("::") {
-        Some((file, function)) => fs::read_to_string(in_repository(file))
-            .is_ok_and(|text| text.contains(&format!("{function}()"))),
+        Some((file, function)) => {
+            fs::read_to_string(in_repository(file)).is_ok_and(|text| text.contains(&format!("{function}()")))
+        }
         None => test.contains("/scripts/") && in_repository(test).is_file(),
     }
 }

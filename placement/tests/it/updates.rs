@@ -144,6 +144,8 @@ fn what_starts_anew_elsewhere_has_the_version_of_its_index() {
         let node = *world.view.nodes.iter().find(|(_, node)| node.tasks.contains_key(&key)).unwrap().0;
         world.end(node, key);
     }
+    let text = "its copy was lost before the new version had passed: it gets the old one";
+    assert_eq!(crate::world::pending(&world.plan(), world.key("me", "web", 0)), [text]);
     world.settle();
     // Another task tries the new version now.
     assert_eq!(versions(&world), [1, 2, 1, 1]);
@@ -160,8 +162,6 @@ fn what_is_lost_while_an_untried_version_is_paused_starts_as_the_old_one() {
     let key = world.key("me", "web", 0);
     let node = *world.view.nodes.iter().find(|(_, node)| node.tasks.contains_key(&key)).unwrap().0;
     world.end(node, key);
-    let text = "its copy was lost before the new version had passed: it gets the old one";
-    assert_eq!(crate::world::pending(&world.plan(), key), [text]);
     world.settle();
     assert_eq!(versions(&world), [1; 4]);
     assert!(control(&mut world, UpdateVerb::Resume).unwrap());

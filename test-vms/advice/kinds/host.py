@@ -35,3 +35,36 @@ def read_only_timeout(cell):
     # The operator's shell has a writable /proc/sys, while the agent's stays read-only.
     cell.sh(f"unshare --mount sh -c 'umount {setting} && {problem.offered('sysctl')}'")
     cell.expect_gone(problem)
+
+
+@kind(
+    "task_network/no_tun_device",
+    cause="A node has no `/dev/net/tun`, so its tasks cannot reach those on other nodes.",
+    fix="Run `modprobe tun`, or give the node's container that device.",
+    hosts=2,
+)
+def no_tun_device(cell):
+    cell.sh("mount -t tmpfs empty /dev/net", "h2")
+    # The process that has the device open already would go on working.
+    cell.sh(f"kill $(pgrep -f '^covey mesh-process {cell.lab_directory}/h2/')", "h2")
+    problem = cell.expect(r"h2 has no /dev/net/tun", "doctor")
+    problem.says(r"give it the device /dev/net/tun")
+    cell.sh("umount /dev/net", "h2")
+    cell.expect_gone(problem)
+
+
+@kind(
+    "task_network/overlap",
+    cause="A route of a node overlaps the addresses of the cell's tasks.",
+    fix="Move the cell to other addresses with the printed command, and restart the tasks that still have old ones.",
+)
+def overlapping_route(cell):
+    cell.run(JOB, wait=True)
+    first, second, *_ = cell.json("task ls app")["items"][0]["address"].split(".")
+    cell.sh(f"ip route add {first}.{second}.0.0/16 dev eth0")
+    problem = cell.expect(r"overlaps the addresses of the tasks on h1", "doctor")
+    cell.follow(problem, "covey cell set range=")
+    cell.expect_gone(problem)
+    problem = cell.expect(r"tasks on h1 still have addresses", "doctor")
+    cell.follow(problem, "covey restart", {"JOB": "app"})
+    cell.expect_gone(problem)

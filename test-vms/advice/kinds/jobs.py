@@ -644,7 +644,7 @@ modelled("offered", STEP, STEP_FIX, f"{SCRIPTS}/sessions/unanswered_offer.txt")
 modelled("not_reported", STEP, STEP_FIX, f"{SCRIPTS}/sessions/first_reports.txt")
 modelled("may_run_there", STEP, STEP_FIX, f"{SCRIPTS}/sessions/new_placer.txt")
 modelled("recording_completion", STEP, STEP_FIX, f"{SCRIPTS}/jobs/success_not_wanted.txt")
-modelled("untried", STEP, STEP_FIX, f"{MODEL}/updates.rs::what_is_lost_while_an_untried_version_is_paused_starts_as_the_old_one")
+modelled("untried", STEP, STEP_FIX, f"{MODEL}/updates.rs::what_starts_anew_elsewhere_has_the_version_of_its_index")
 modelled("unmeasured", STEP, STEP_FIX, f"{MODEL}/planner/sizing.rs::an_unknown_job_starts_sixteen_tasks_on_each_node_and_then_as_many_as_fit")
 
 

@@ -26,7 +26,7 @@ fn a_udp_port_does_not_delay_readiness() {
         assert!(node.covey(&["run", file.to_str().unwrap()]).status.success());
         let task = format!("{name}/0");
         let started = node.until(&task, |task| task["pid"].is_u64());
-        assert_eq!(started["state"], "starting");
+        assert_eq!(started["condition"], "starting");
         // Busybox has no UDP server, so the test opens the ports in the container's network.
         let network = File::open(format!("/proc/{}/ns/net", started["pid"])).unwrap();
         let open = thread::spawn(move || {
@@ -34,7 +34,7 @@ fn a_udp_port_does_not_delay_readiness() {
             (UdpSocket::bind("0.0.0.0:7001").unwrap(), TcpListener::bind("0.0.0.0:7002").unwrap())
         });
         let _sockets = open.join().unwrap();
-        node.until(&task, |task| task["state"] == "running");
+        node.until(&task, |task| task["condition"] == "running");
         assert!(begun.elapsed() < Duration::from_secs(10), "{name} waited for the timeout");
     }
 }
