@@ -41,6 +41,7 @@ impl Ledger {
         let images = check(key, document, images)?;
         check_expected(expect, key, self.jobs.get(key).map(|r| &**r))?;
         let schedule = self.next_schedule(at, key, document)?;
+        let adopts_variants = self.level >= LEVEL_2_1;
         match self.job_mut(key).filter(|record| !record.is_ended()) {
             None => {
                 let service_address = self.assign_service_address(key);
@@ -80,7 +81,7 @@ impl Ledger {
             }
             Some(record) => {
                 let mut answer = record.submit_again(at, key, document, images.clone(), again)?;
-                if self.level >= LEVEL_2_1 && record.add_variants(at, images) {
+                if adopts_variants && record.add_variants(at, images) {
                     answer = record.answer(true);
                 }
                 if matches!(answer, Answer::Done { changed: true, .. }) {
