@@ -90,7 +90,7 @@ def fill_volume(cell, copies):
     cell.expect(r"(is|are) full", "why db").says(r"raise .*`size`.* or delete files")
     # This makes the nodes check themselves at once.
     cell.covey("cell doctor", check=False)
-    return cell.expect(r"^broken: db .*(is|are) full")
+    return cell.expect(r"^broken: db\b.*(is|are) full")
 
 
 @kind("volume_full/sized", cause="A volume has reached its `size`.", fix="Raise its `size`, and deploy the job again.")
