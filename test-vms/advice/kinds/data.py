@@ -198,7 +198,7 @@ def lose_only_current_copy(cell):
     add_note(cell, "second")
     cell.lab("crash", primary)
     cell.lab("boot", secondary)
-    return primary, cell.expect(r"the other copy is out of sync")
+    return primary, cell.expect(r"waits for data.*the other copy is out of sync")
 
 
 @kind("volume_unavailable/out_of_sync", cause=OUT_OF_SYNC, fix="Bring back the primary's node.", hosts=3)

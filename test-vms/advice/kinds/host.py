@@ -47,7 +47,7 @@ def no_tun_device(cell):
     cell.sh("mount -t tmpfs empty /dev/net", "h2")
     # The process that has the device open already would go on working.
     cell.sh(f"kill $(pgrep -f '^covey mesh-process {cell.lab_directory}/h2/')", "h2")
-    problem = cell.expect(r"h2 has no /dev/net/tun", "doctor")
+    problem = cell.expect(r"h2 has a mesh process that fails", "doctor")
     problem.says(r"give it the device /dev/net/tun")
     cell.sh("umount /dev/net", "h2")
     cell.expect_gone(problem)
