@@ -32,6 +32,8 @@ pub enum JobIssue {
     VolumeUse { job: JobKey, index: u32, name: String, used_percent: u8 },
     /// The job's last stop on this node ended in SIGKILL, and its grace period is still the same.
     Killed { job: JobKey, grace_ms: u64 },
+    /// A task runs, but its network interface was deleted.
+    Unlinked { job: JobKey, index: u32 },
 }
 
 /// The diagnosis of one node.

@@ -7,18 +7,16 @@ JOB = f'name = "app"\ntask.image = "app:1"\ntask.memory = "32MiB"\ntask.command 
 
 
 @kind(
-    "warning/deleted_link",
+    "task_network/deleted_link",
     cause="Another program has deleted the network interface of a task.",
-    fix="Find the task by its address, and restart it.",
+    fix="Restart the task.",
 )
 def deleted_link(cell):
     cell.run(JOB, wait=True)
     cell.sh("ip link del $(ls /proc/sys/net/ipv4/conf | grep '^cv.*x')")
-    # The node reports this after two of its regular checks.
-    problem = cell.expect(r"has deleted the network interface of a task", "doctor", timeout=120)
-    address = problem.says(r"the task at ([\d.]+)")[1]
-    assert address in cell.follow(problem, "covey task ls")
-    cell.follow(problem, "covey restart", {"TASK": "app/0"})
+    cell.expect(r"has deleted the network interface of root/app/0", "why app")
+    problem = cell.expect(r"^broken: app.*has deleted the network interface")
+    cell.follow(problem, "covey restart")
     cell.expect_gone(problem)
 
 

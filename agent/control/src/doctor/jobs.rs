@@ -1,14 +1,19 @@
 //! Looks for what is wrong with the node's tasks although they run.
 
+use std::time::Duration;
+
 use agent_core::fair;
 use api::documents::mirrors::ALMOST_FULL_PERCENT;
-use tokio::task::spawn_blocking;
+use model::task::{Report, State};
+use tokio::{task::spawn_blocking, time::sleep};
 use wire::diagnosis::JobIssue;
 
 use super::Examiner;
 
 /// The maximum number of issues in a diagnosis. The owners of the jobs share it.
 const MAX_ISSUES: usize = 64;
+/// A run that is starting or ending lacks its network interface too, but only for a moment.
+const LINK_RECHECK_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) async fn issues(examiner: &Examiner) -> Vec<JobIssue> {
     let sized = examiner.node.read(|core| core.sized_volumes()).await.unwrap_or_default();
@@ -32,9 +37,28 @@ pub(super) async fn issues(examiner: &Examiner) -> Vec<JobIssue> {
             issues.push(JobIssue::Killed { job, grace_ms });
         }
     }
+    issues.extend(unlinked(examiner).await);
     let owner = |issue: &JobIssue| {
-        let (JobIssue::VolumeUse { job, .. } | JobIssue::Killed { job, .. }) = issue;
+        let (JobIssue::VolumeUse { job, .. } | JobIssue::Killed { job, .. } | JobIssue::Unlinked { job, .. }) =
+            issue;
         job.owner.clone()
     };
     fair::take(issues, MAX_ISSUES, owner)
+}
+
+async fn unlinked(examiner: &Examiner) -> Vec<JobIssue> {
+    let look = || examiner.containers.networks.unlinked().unwrap_or_default();
+    let first = look();
+    if first.is_empty() {
+        return Vec::new();
+    }
+    sleep(LINK_RECHECK_DELAY).await;
+    let second = look();
+    let reports = examiner.node.read(|core| core.reports()).await.unwrap_or_default();
+    let is_unlinked = |report: &Report| {
+        report.state == State::Running
+            && report.address.is_some_and(|address| first.contains(&address) && second.contains(&address))
+    };
+    let affected = reports.into_iter().filter(is_unlinked);
+    affected.map(|report| JobIssue::Unlinked { job: report.job, index: report.key.index }).collect()
 }

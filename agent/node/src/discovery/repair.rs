@@ -1,6 +1,6 @@
 //! Restores what the node's network needs from its host, and reports what it cannot. `oci_network` has the list.
 
-use std::{collections::BTreeSet, net::Ipv4Addr, thread, time::Duration};
+use std::{thread, time::Duration};
 
 use agent_member::journal::Journal;
 use oci_network::{Monitor, restore_docker_rules};
@@ -19,7 +19,6 @@ pub(super) fn run(containers: &Containers, journal: &Journal) {
     // The first round covers any change that came before the monitor existed.
     let mut has_seen_change = true;
     let mut has_docker_failed = false;
-    let mut unlinked = BTreeSet::new();
     loop {
         let own = networks.restore();
         journal.warn_while("the network of tasks is damaged", own.as_ref().err());
@@ -37,14 +36,6 @@ pub(super) fn run(containers: &Containers, journal: &Journal) {
             journal.node("rules_restored", text.to_string());
         }
 
-        // A run that is starting or ending lacks its link too, but not in two regular rounds.
-        if !has_seen_change {
-            let now = networks.unlinked().unwrap_or_default();
-            let advice = now.intersection(&unlinked).next().copied().map(restart_advice);
-            journal.warn_while("another program has deleted the network interface of a task", advice);
-            unlinked = now;
-        }
-
         thread::sleep(MIN_PAUSE);
         let seen = monitor.as_mut().and_then(|monitor| monitor.wait(CHECK_INTERVAL).ok());
         if seen.is_none() {
@@ -52,8 +43,4 @@ pub(super) fn run(containers: &Containers, journal: &Journal) {
         }
         has_seen_change = seen.unwrap_or(true);
     }
-}
-
-fn restart_advice(address: Ipv4Addr) -> String {
-    format!("find the task at {address} with `covey task ls -o wide`, and run `covey restart TASK`")
 }

@@ -31,6 +31,12 @@ fn finding(issue: &JobIssue, node: &str) -> Option<Problem> {
             };
             (job, problem)
         }
+        JobIssue::Unlinked { job, index } => {
+            let cause = format!("another program has deleted the network interface of {job}/{index}");
+            let effect = "the task can neither accept nor open connections";
+            let hint = format!("give it a new one with `covey restart {job}/{index}`");
+            (job, broken(ProblemKind::TaskNetwork, nodes, cause, effect, &hint))
+        }
         JobIssue::Killed { job, grace_ms } => {
             let grace = format_duration(*grace_ms);
             let cause = format!("{job} did not end within its grace period of {grace}, and got SIGKILL");

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     ids::NodeId,
-    problem::{Problem, ProblemKind, Severity},
+    problem::{Fix, Problem, ProblemKind, Severity},
 };
 use placement::view::{NodeStatus, View};
 use wire::diagnosis::NodeDiagnosis;
@@ -52,12 +52,13 @@ pub(super) fn reported_by_nodes(view: &View) -> Vec<Found> {
                 Found::about(subject(view, &nodes), Problem { kind: ProblemKind::Finding, ..problem.clone() })
             }
         };
-        if matches!(problem.kind, ProblemKind::VolumeFull | ProblemKind::Killed)
+        if matches!(problem.kind, ProblemKind::VolumeFull | ProblemKind::Killed | ProblemKind::TaskNetwork)
             && let Some((owner, job)) = problem.topic.as_ref().and_then(|topic| topic.split_once('/'))
         {
             found.problem.subject = job.to_owned();
             found.problem.job = Some(job.to_owned());
             found.problem.owner = Some(owner.to_owned());
+            found.problem.fixes.extend(fix_for_job(&problem.hint, &format!("{owner}/{job}")));
         }
         if nodes.len() > 1 {
             found.problem.cause += &format!("; likewise {}", counted(nodes.len() - 1, "more node"));
@@ -115,6 +116,18 @@ fn facts(view: &View, seen: &Seen) -> CellFacts {
     }
 }
 
+/// Takes the command out of a node's hint about a job, so that it can be pasted. A hint may come from a worker, so the
+/// command may only restart one task or set the grace period.
+fn fix_for_job(hint: &str, job: &str) -> Option<Fix> {
+    let (before, rest) = hint.split_once(" with `")?;
+    let (command, after) = rest.split_once('`')?;
+    let beginnings = [format!("covey restart {job}/"), format!("covey set {job} task.grace=")];
+    let value = beginnings.iter().find_map(|beginning| command.strip_prefix(beginning))?;
+    let is_plain = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    let is_safe = is_plain(job) && is_plain(value) && !job.starts_with('-');
+    is_safe.then(|| Fix { command: command.to_owned(), text: format!("{before}{after}") })
+}
+
 /// Offers the commands of a firewall on a line of their own, so that they can be pasted.
 fn firewall(subject: String, reported: &Problem) -> Found {
     let problem = Problem { kind: ProblemKind::Finding, ..reported.clone() }
@@ -162,6 +175,11 @@ mod tests {
 
     #[test]
     fn a_node_cannot_suggest_a_command_of_its_choice() {
+        let offered = |command: &str| fix_for_job(&format!("fix it with `{command}`"), "ann/db").is_some();
+        assert!(offered("covey restart ann/db/0") && offered("covey set ann/db task.grace=1m"));
+        assert!(
+            !offered("covey set ann/db task.grace=1m task.image=x") && !offered("covey restart bob/db/0")
+        );
         assert!(opens_firewall("ufw allow in on cv+; ufw route allow out on cv+"));
         assert!(!opens_firewall("ufw allow in on cv+; ufw disable") && !opens_firewall(""));
         assert!(is_limit_command("covey user quota set ann node-disk=SIZE"));
