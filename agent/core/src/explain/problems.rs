@@ -99,6 +99,7 @@ impl Found {
         if self.problem.fixes.is_empty() {
             self.fix("covey cell doctor", self.problem.hint.clone());
         }
+        self.problem.fixes.dedup_by(|later, earlier| later.command == earlier.command);
         let problem = Problem {
             kind: self.problem.kind.category(),
             nodes: names(view, &self.nodes).into_iter().take(MAX_NAMED_NODES).map(String::from).collect(),

@@ -15,9 +15,12 @@ pub(in crate::explain) const ADD_PROGRAM: &str =
 const TIMEOUT_FACTOR: u64 = 5;
 const MAX_TIMEOUT_MS: u64 = 24 * 3_600_000;
 
-/// Whether the output of a check says that its program is missing. A shell then exits with code 127.
+/// Whether the output of a check says that its program is missing. A shell then exits with code 127, unless its script
+/// hides that with `|| exit 1`.
 pub(in crate::explain) fn lacks_program(output: &str) -> bool {
-    output.contains("` exited with code 127") || output.contains("` was not run")
+    const SIGNS: [&str; 4] =
+        ["` exited with code 127", "` was not run", ": not found", ": command not found"];
+    SIGNS.iter().any(|sign| output.contains(sign))
 }
 
 /// Returns the fix for a check that has timed out. `job` is the job's name, if `covey set` can change this version.
