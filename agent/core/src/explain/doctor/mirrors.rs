@@ -77,7 +77,11 @@ pub(crate) fn state(mirror: &TaskMirror) -> Option<Problem> {
 pub(crate) fn almost_full(mirror: &TaskMirror) -> Option<Problem> {
     let status = &mirror.status;
     let used = status.used_percent.filter(|_| status.is_almost_full())?;
-    let size = format_bytes(status.size_bytes);
+    // `size_bytes` is the size that the job asks for.
+    let (size, advice) = match status.cannot_grow() {
+        true => ("their old size".to_owned(), "remove what keeps them from growing"),
+        false => (format_bytes(status.size_bytes), "raise their `size` in the job file"),
+    };
     let (severity, state) = match status.is_full() {
         true => (Severity::Broken, format!("are full: they use {used} % of {size}")),
         false => (Severity::Waiting, format!("use {used} % of {size}")),
@@ -90,10 +94,7 @@ pub(crate) fn almost_full(mirror: &TaskMirror) -> Option<Problem> {
         effect: "the task's writes fail when the volumes are full".into(),
         ..about(mirror, ProblemKind::VolumeFull, &state)
     };
-    Some(problem.with_fix(
-        "covey volume ls",
-        "shows the volumes; raise their `size` in the job file, or delete files",
-    ))
+    Some(problem.with_fix("covey volume ls", format!("shows the volumes; {advice}, or delete files")))
 }
 
 fn about(TaskMirror { owner, job, index, .. }: &TaskMirror, kind: ProblemKind, state: &str) -> Problem {
