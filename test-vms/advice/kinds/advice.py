@@ -62,7 +62,7 @@ def check_lacks_program(cell):
     cell.expect_gone(problem)
 
 
-@kind("unhealthy/never_listens", cause="A task has `ports`, but its program serves nothing.", fix="Remove `ports`. A Compose service that only inherits a port from its image needs no change.")
+@kind("unhealthy/never_listens", cause="A task has `ports`, but its program is not a server.", fix="Remove `ports`. A Compose service that only inherits a port from its image needs no change.")
 def never_listens(cell):
     cell.run(job("worker", 'ports = ["http"]'))
     problem = cell.expect(r"ready once it listens on port 80", "why worker")

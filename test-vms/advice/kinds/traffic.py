@@ -203,7 +203,7 @@ def greedy_client(cell):
     takes_all(cell, problem, 1)
 
 
-@kind("proxy_client", cause=GREEDY, fix="If it is your load balancer, add it to `trusted-proxies`. The proxy then believes what it says about its clients.", hosts=2)
+@kind("proxy_client", cause=GREEDY, fix="If it is your load balancer, add it to `trusted-proxies`. The proxy then trusts the client addresses that it forwards.", hosts=2)
 def load_balancer(cell):
     problem, sources = overload(cell, 1, r"a client has used up its share")
     cell.follow(in_sentence(problem, r"covey cell set \S+"), "covey", {"NETWORK": sources[0]})
