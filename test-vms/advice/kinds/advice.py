@@ -239,3 +239,13 @@ def image_was_pruned(cell):
     cell.follow(problem, "covey image pull")
     await_ready(cell, "app")
     cell.expect_gone(problem)
+
+
+@kind("unhealthy/check_lacks_program", cause="The image lacks the program of a check.", fix="Make the check use a program that the image has.")
+def shell_of_check_lacks_program(cell):
+    check = 'ready = {{ command = ["sh", "-c", "{} || exit 1"], start = "0s", failures = 1 }}'
+    cell.run(job("web", check.format("curl -f localhost")))
+    problem = cell.expect(r"the check's program is missing")
+    cell.expect(r"use a program that the image has", "why web")
+    cell.run(job("web", check.format("true")), wait=True)
+    cell.expect_gone(problem)
