@@ -30,7 +30,8 @@ pub(super) async fn until_grown(
         mirror.job == job.name && wanted > Some(mirror.status.size_bytes)
     };
     let begun = Instant::now();
-    let mut was_growing = false;
+    // After an update, the disk image may have grown already, and its file system not yet.
+    let mut was_growing = details.versions.len() > 1;
     loop {
         let growing = details.mirrors.iter().find(is_too_small);
         let stuck = details.mirrors.iter().find(|mirror| mirror.status.cannot_grow());
