@@ -84,7 +84,8 @@ impl Store {
     /// Like [`Store::open`], with other limits for unpacking layers.
     pub fn open_with(dir: &Path, limits: Limits) -> Result<Store, Error> {
         let store = Store {
-            root: dir.to_owned(),
+            // The sandbox that unpacks layers has another working directory.
+            root: std::path::absolute(dir).map_err(Error::io("find", dir))?,
             limits,
             state: Arc::default(),
             unpacked: Condvar::new(),

@@ -2,10 +2,11 @@
 //!
 //! Layers are untrusted. Paths are never passed to the kernel as a whole: each parent directory is opened below the
 //! layer's own directory without following links (`tree`). A dedicated tar reader (`archive`) ensures that no length
-//! in a header makes this process allocate or write more than the [`Limits`].
+//! in a header makes this process allocate or write more than the [`Limits`]. All this runs in a sandbox (`confine`).
 
 mod apply;
 mod archive;
+mod confine;
 mod damage;
 mod fault;
 mod path;
@@ -13,7 +14,8 @@ mod stream;
 mod tree;
 
 use std::{
-    fs::File,
+    fs::{self, File},
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -25,6 +27,7 @@ pub use self::apply::has_high_owners;
 pub use self::fault::{Error, Fault};
 
 pub(crate) use self::archive::{Archive, Kind};
+pub(crate) use self::confine::Access;
 pub(crate) use self::damage::find_damage;
 pub(crate) use self::stream::{Decompressed, is_compressed};
 
@@ -86,7 +89,7 @@ pub struct ExpectedLayer {
     pub diff_id: Digest,
 }
 
-/// Unpacks the layer in `blob` into the new directory `target`.
+/// Unpacks the layer in `blob` into the new directory `target`. All paths must be absolute.
 ///
 /// `below` lists the unpacked lower layers, topmost first. A directory without its own entry inherits its
 /// attributes from them. `limits` is what remains of the image's limits after the lower layers. `progress` is
@@ -94,6 +97,28 @@ pub struct ExpectedLayer {
 ///
 /// On error, the caller must delete `target`.
 pub fn unpack(
+    blob: File,
+    source: &ExpectedLayer,
+    target: &Path,
+    below: &[PathBuf],
+    limits: &Limits,
+    progress: &mut dyn FnMut(u64),
+) -> Result<LayerSize, Error> {
+    let whole = |fault| Error { layer: source.blob, entry: None, fault };
+    fs::create_dir(target).map_err(Fault::io("create the layer's directory")).map_err(whole)?;
+    let access = Access::Unpack { target, below };
+    access
+        .run(progress, |progress| apply_entries(blob, source, target, below, limits, progress))
+        .map_err(not_confined(source))?
+}
+
+/// Returns a `map_err` adapter for a failure of [`Access::run`].
+fn not_confined(source: &ExpectedLayer) -> impl FnOnce(io::Error) -> Error {
+    let layer = source.blob;
+    move |error| Error { layer, entry: None, fault: Fault::io("start the sandbox")(error) }
+}
+
+fn apply_entries(
     blob: File,
     source: &ExpectedLayer,
     target: &Path,
@@ -127,8 +152,10 @@ pub(crate) fn verify(
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), Error> {
     let whole = |error| Error { layer: source.blob, entry: None, fault: Fault::read(error, limits) };
-    let stream = Decompressed::new(blob, limits, progress).map_err(whole)?;
-    compare(source, &stream.finish().map_err(whole)?.0)
+    let read = Access::OpenFiles
+        .run(progress, |progress| Decompressed::new(blob, limits, progress).and_then(Decompressed::finish));
+    let (found, _) = read.map_err(not_confined(source))?.map_err(whole)?;
+    compare(source, &found)
 }
 
 fn compare(source: &ExpectedLayer, found: &ExpectedLayer) -> Result<(), Error> {

@@ -40,11 +40,24 @@ impl Sandbox<'_> {
     /// # Errors
     /// Fails if the kernel refuses a step, for example because it has no seccomp.
     pub fn enter(&self) -> io::Result<()> {
+        self.confine(filter::install)
+    }
+
+    /// Confines only the calling thread, for good. It still shares the memory and the descriptors of its process,
+    /// so this contains the thread's mistakes, but not foreign code that it has been made to run.
+    ///
+    /// # Errors
+    /// See [`Sandbox::enter`].
+    pub fn enter_in_thread(&self) -> io::Result<()> {
+        self.confine(filter::install_in_thread)
+    }
+
+    fn confine(&self, install: fn(&[filter::Rule]) -> seccompiler::Result<()>) -> io::Result<()> {
         if let Some(paths) = &self.paths {
             paths.enforce().map_err(failed("restrict access to files"))?;
         }
         capabilities::keep_only(self.capabilities).map_err(failed("drop capabilities"))?;
-        filter::install(&calls::rules(self.calls)).map_err(failed("install a seccomp filter"))
+        install(&calls::rules(self.calls)).map_err(failed("install a seccomp filter"))
     }
 }
 

@@ -13,10 +13,10 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, openat2, readlinkat};
 use sys::pace;
 
 use super::{
-    Decompressed, Error, ExpectedLayer, Fault, Limits,
+    Access, Decompressed, Error, ExpectedLayer, Fault, Limits,
     apply::{AUFS_PREFIX, WHITEOUT},
     archive::{Archive, Entry, Kind},
-    compare, path,
+    compare, not_confined, path,
 };
 
 /// One damaged file is enough for a repair, so the list need not be complete.
@@ -26,6 +26,18 @@ const CHUNK_BYTES: usize = 1 << 17;
 /// Verifies `blob`, and returns the paths of its entries that are missing or different in `dir`. Gives way to
 /// production tasks.
 pub(crate) fn find_damage(
+    blob: File,
+    source: &ExpectedLayer,
+    dir: &Path,
+    limits: &Limits,
+    progress: &mut dyn FnMut(u64),
+) -> Result<BTreeSet<Vec<u8>>, Error> {
+    Access::Compare(dir)
+        .run(progress, |progress| compare_entries(blob, source, dir, limits, progress))
+        .map_err(not_confined(source))?
+}
+
+fn compare_entries(
     blob: File,
     source: &ExpectedLayer,
     dir: &Path,

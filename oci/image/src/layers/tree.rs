@@ -4,7 +4,7 @@
 //! `RESOLVE_NO_SYMLINKS`). So no sequence of entries can write outside, not even by replacing directories.
 
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -34,11 +34,10 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    /// Create `target`, which must not exist.
+    /// Opens `target`, which must be a new, empty directory.
     pub(super) fn new(target: &Path, below: &[PathBuf], limits: &Limits) -> Result<Self, Fault> {
         // The directory and the record of its charge.
         limits.charge(2 * INODE_BYTES)?;
-        fs::create_dir(target).map_err(Fault::io("create the layer's directory"))?;
         let open = |dir: &Path| File::open(dir).map(OwnedFd::from);
         let root = open(target).map_err(Fault::io("open the layer's directory"))?;
         // The umask must not affect the image.

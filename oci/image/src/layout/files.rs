@@ -18,7 +18,7 @@ use crate::{
     content::{self, Store, TempPath},
     digest::Digest,
     documents::{Descriptor, MAX_DOCUMENT_BYTES, blob_name},
-    layers::{Archive, Decompressed, Kind, Limits, is_compressed},
+    layers::{Access, Archive, Decompressed, Kind, Limits, is_compressed},
     pack::normalize_path,
 };
 
@@ -198,16 +198,19 @@ impl Files {
 
 fn decompress(path: &Path, file: File, to: &Path, cancellation: &Cancellation) -> Result<File, Error> {
     let limits = Limits { bytes: MAX_ARCHIVE_BYTES, cancellation: cancellation.clone(), ..Limits::default() };
-    let mut silent = |_| {};
-    let mut reader =
-        Decompressed::new(file, &limits, &mut silent).map_err(content::Error::io("decompress", path))?;
     let mut plain = File::options()
         .read(true)
         .write(true)
         .create_new(true)
         .open(to)
         .map_err(content::Error::io("make", to))?;
-    io::copy(&mut reader, &mut plain).map_err(content::Error::io("decompress", path))?;
+    let copied = Access::OpenFiles.run(&mut |_| {}, |progress| -> io::Result<u64> {
+        let mut reader = Decompressed::new(file, &limits, progress)?;
+        io::copy(&mut reader, &mut plain)
+    });
+    copied
+        .map_err(content::Error::io("start the sandbox for", path))?
+        .map_err(content::Error::io("decompress", path))?;
     plain.rewind().map_err(content::Error::io("read", to))?;
     Ok(plain)
 }

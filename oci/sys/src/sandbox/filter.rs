@@ -63,3 +63,8 @@ fn compile(rules: &[Rule]) -> Result<BpfProgram, BackendError> {
 pub(crate) fn install(rules: &[Rule]) -> seccompiler::Result<()> {
     seccompiler::apply_filter_all_threads(&compile(rules)?)
 }
+
+/// Sets `no_new_privs` and installs the filter in the calling thread.
+pub(crate) fn install_in_thread(rules: &[Rule]) -> seccompiler::Result<()> {
+    seccompiler::apply_filter(&compile(rules)?)
+}
