@@ -90,7 +90,7 @@ impl Examiner {
 }
 
 /// The findings of all nodes, as a `Doctor` document.
-pub async fn examine_cell(examiner: &Examiner) -> Doctor {
+pub async fn examine_cell(examiner: &Examiner, reader: &model::ids::Principal) -> Doctor {
     let cell = &examiner.cell;
     let ledger = cell.state();
     let mut asked = JoinSet::new();
@@ -113,6 +113,7 @@ pub async fn examine_cell(examiner: &Examiner) -> Doctor {
     let list = examiner.local_services.borrow().list.clone();
     let mut facts = CellFacts {
         this_node: cell.me(),
+        reader: Some(reader.clone()),
         voters: cell.ledger.voters(),
         domains: Domains::of(&ledger, &list, examiner.identity.identity().cell),
         about_workers: core::workers::misplaced(&ledger),

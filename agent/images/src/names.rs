@@ -1,6 +1,7 @@
 //! Image names, both on one node and merged across all nodes. If nodes have different images for a name, the
 //! newer one wins.
 
+pub(crate) mod admin_uploads;
 pub mod private_names;
 pub(crate) mod variants;
 
@@ -10,7 +11,7 @@ use api::documents::images::ImageRemoved;
 use ledger::JobRecord;
 use model::{
     error::{ErrorCode, Refusal},
-    ids::NodeId,
+    ids::{NodeId, Principal},
     image::Pinned,
     util::text::{list, nearest},
 };
@@ -18,7 +19,7 @@ use oci_image::{content::NamedImage, digest::Digest, processor::ARCHITECTURES, r
 use wire::images::{ImageName, ImageRequest, ImageResponse};
 
 use self::{
-    private_names::user_of,
+    private_names::{is_private, user_of},
     variants::{checked, pin_index, pin_named, pin_own},
 };
 use crate::{Images, agent_ending, invalid, registry::Resolved};
@@ -30,8 +31,12 @@ pub(crate) const RUN_NAME_MS: u64 = 1;
 /// Returns the name under which a user's pulled image is stored, such as `ann.user.invalid/nginx:1`. No
 /// registry can have such a name (RFC 6761).
 pub(crate) fn user_image_name(reference: &Reference, user: &str) -> Result<Reference, Refusal> {
+    prefixed_name(&format!("{user}.user.invalid/"), reference)
+}
+
+fn prefixed_name(prefix: &str, reference: &Reference) -> Result<Reference, Refusal> {
     let name = reference.name().to_ascii_lowercase().replace(':', "__");
-    format!("{user}.user.invalid/{name}:{}", reference.tag().unwrap_or_default()).parse().map_err(invalid)
+    format!("{prefix}{name}:{}", reference.tag().unwrap_or_default()).parse().map_err(invalid)
 }
 
 /// A name in the cell, and the nodes that have its complete image.
@@ -46,6 +51,8 @@ pub struct PrivateImage {
     pub name: Reference,
     /// The text of a `Pinned`.
     pub pinned: String,
+    /// When the name was set, in milliseconds since 1970.
+    pub set_ms: u64,
 }
 
 /// The image names on all nodes.
@@ -73,7 +80,7 @@ impl Images {
     async fn with_similar_name(&self, text: &str, refusal: Refusal) -> Refusal {
         let (Ok(wanted), Ok(all)) = (Reference::from_str(text), self.list().await) else { return refusal };
         let names = all.names.iter().map(|image| image.name.reference.as_str());
-        let names: Vec<&str> = names.filter(|name| user_of(name).is_none()).collect();
+        let names: Vec<&str> = names.filter(|name| !is_private(name)).collect();
         let is_other_tag =
             |name: &&str| Reference::from_str(name).is_ok_and(|name| name.name() == wanted.name());
         let similar = nearest(text, &names).or_else(|| names.iter().copied().find(is_other_tag));
@@ -87,6 +94,12 @@ impl Images {
     async fn resolve_exactly(&self, text: &str) -> Result<String, Refusal> {
         if text.starts_with(FILE_SCHEME) {
             return self.image_from_file(text).await.map(|digest| pin_own(&digest));
+        }
+        if self.owner.is_none()
+            && let Some(upload) = Box::pin(self.admin_upload(text)).await
+        {
+            self.mark_used(Pinned(&upload.pinned));
+            return Ok(upload.pinned);
         }
         let refusal = match self.resolve_in_cell(text).await {
             Ok(image) => {
@@ -158,7 +171,7 @@ impl Images {
         let (pulled_ms, pinned) = self.look_up(&name).await.ok()?;
         let is_outdated = pulled_ms < user_since_ms
             || self.look_up(&shared).await.is_ok_and(|(set_ms, _)| set_ms >= pulled_ms);
-        (!is_outdated).then_some(PrivateImage { name, pinned })
+        (!is_outdated).then_some(PrivateImage { name, pinned, set_ms: pulled_ms })
     }
 
     /// Whether `text` is a tag that no node has, either for all users or for `user`. No registry is contacted.
@@ -167,16 +180,17 @@ impl Images {
         if shared.digest().is_some() || self.look_up(&shared).await.is_ok() {
             return false;
         }
-        let Some(user) = user else { return true };
+        let Some(user) = user else { return self.admin_upload(text).await.is_none() };
         self.newer_private_image(text, user, user_since_ms).await.is_none()
     }
 
-    /// Returns the name under which an uploaded image is stored. `user` is `None` for an admin. If users may
-    /// pull only from certain registries, they may not upload images.
-    pub fn name_of_upload(&self, text: &str, user: Option<&str>) -> Result<Reference, Refusal> {
+    /// Returns the name under which an uploaded image is stored. `user` is `None` for an admin, who alone can
+    /// `share` it. If users may pull only from certain registries, they may not upload images.
+    pub fn name_of_upload(&self, text: &str, user: Option<&str>, share: bool) -> Result<Reference, Refusal> {
         let reference = Reference::from_str(text).map_err(invalid)?;
         match user {
-            None => Ok(reference),
+            None if share || is_private(text) => Ok(reference),
+            None => admin_uploads::stored_name(&reference),
             Some(_) if self.inner.registries.has_allow_list() => {
                 let message = format!("only admins may send the image {text}: `registry.allow` is set");
                 Err(Refusal::denied(message, "push it to one of those registries, or ask an admin"))
@@ -187,9 +201,12 @@ impl Images {
 
     /// Checks that a non-admin user may use an image's registry. An image that the cell already has is always
     /// allowed, unless `pulls` is set.
-    pub async fn check_registry(&self, text: &str, pulls: bool) -> Result<(), Refusal> {
+    pub async fn check_registry(&self, reader: &Principal, text: &str, pulls: bool) -> Result<(), Refusal> {
         let Some(registry) = self.inner.registries.restricted(text) else { return Ok(()) };
         if !pulls && self.resolve_in_cell(text).await.is_ok() {
+            return Ok(());
+        }
+        if !pulls && Box::pin(self.admin_upload_for(reader, text)).await.is_some() {
             return Ok(());
         }
         let message = format!("only admins may pull images from {registry}");
@@ -326,7 +343,9 @@ impl Images {
         let ledger = self.inner.cell.state();
         let is_it = |name: &str, owner: &str| {
             Reference::from_str(name).is_ok_and(|name| {
-                name == *reference || user_image_name(&name, owner).is_ok_and(|own| own == *reference)
+                name == *reference
+                    || user_image_name(&name, owner).is_ok_and(|own| own == *reference)
+                    || admin_uploads::stored_name(&name).is_ok_and(|upload| upload == *reference)
             })
         };
         let uses = |owner: &str, record: &JobRecord| {

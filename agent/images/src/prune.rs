@@ -294,8 +294,7 @@ impl Images {
         };
         let text = format!("removed {what}, {why}; freed {}", format_bytes(pruned.freed_bytes));
         // The list can have the private names of several users, so none of them may own the event.
-        let is_private =
-            pruned.images.iter().any(|name| crate::names::private_names::user_of(name).is_some());
+        let is_private = pruned.images.iter().any(|name| crate::names::private_names::is_private(name));
         self.inner.journal.node_for(is_private.then(|| ledger::ROOT.to_owned()), "images_collected", text);
         self.notify_changed();
     }

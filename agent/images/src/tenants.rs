@@ -9,7 +9,7 @@ use model::{
     ceilings::{CeilingUse, Ceilings, default_image_bytes},
     error::{ErrorCode, Refusal},
     ids::Principal,
-    image::{Pinned, folder},
+    image::{ADMIN_PREFIX, Pinned, folder},
 };
 use oci_image::{
     accounts::{Payer, Reservation},
@@ -25,7 +25,12 @@ use wire::images::{ImageName, ImageRequest, ImageResponse};
 
 use crate::{
     Images, format_bytes, invalid, locked,
-    names::{RUN_NAME_MS, private_names::user_of, user_image_name, variants::own_manifest},
+    names::{
+        RUN_NAME_MS, admin_uploads,
+        private_names::{is_private, user_of},
+        user_image_name,
+        variants::own_manifest,
+    },
     registry::{DOCKER_HUB, Order, Resolved},
 };
 
@@ -280,12 +285,7 @@ impl Images {
     /// Whether a job or a name that `reader` may read refers to the digest.
     async fn is_known_to(&self, reader: &Principal, digest: &Digest) -> Result<bool, Refusal> {
         let digest = digest.to_string();
-        let ledger = self.inner.cell.state();
-        if ledger
-            .jobs
-            .iter()
-            .any(|(job, record)| ledger.may_read_job(reader, job) && has_used(record, &digest))
-        {
+        if self.is_in_job_of(reader, &digest) {
             return Ok(true);
         }
         let grants =
@@ -296,6 +296,12 @@ impl Images {
         Ok(self.list().await?.names.iter().any(|image| grants(&image.name)))
     }
 
+    /// Whether a job that `reader` may read refers to the digest.
+    pub(crate) fn is_in_job_of(&self, reader: &Principal, digest: &str) -> bool {
+        let ledger = self.inner.cell.state();
+        ledger.jobs.iter().any(|(job, record)| ledger.may_read_job(reader, job) && has_used(record, digest))
+    }
+
     /// Prepares a text about a tenant's image for all users. With the full digest of a layer, another user's
     /// registry could offer an image that contains the layer.
     pub fn public_text(&self, text: &str) -> String {
@@ -303,12 +309,17 @@ impl Images {
     }
 }
 
-/// Whether `reader` may reach uploaded files by this name. An admin's uploads are not shared like their other images, and a
-/// token gets only those of its stack. Whoever may read a job can still use its files by their digest.
+/// Whether `reader` may reach an upload by this name. A token gets only the files, and the images from admins, that are
+/// named after its stack. Whoever may read a job can still use its images by their digest.
 fn may_name_upload(ledger: &Ledger, reader: &Principal, name: &str) -> bool {
-    let Some(upload) = folder::upload_name(name) else { return true };
-    ledger.role(reader) == Some(Role::Admin)
-        || user_of(name).is_some() && ledger.check_stack_image(reader, upload).is_ok()
+    if !is_private(name) || ledger.role(reader) == Some(Role::Admin) {
+        return true;
+    }
+    if user_of(name).is_some() {
+        return folder::upload_name(name)
+            .is_none_or(|upload| ledger.check_stack_image(reader, upload).is_ok());
+    }
+    name.strip_prefix(ADMIN_PREFIX).is_some_and(|name| admin_uploads::is_for_token(ledger, reader, name))
 }
 
 /// Whether a name was set by an earlier user who was also called `user`.
@@ -411,7 +422,10 @@ impl Images {
         let reader = Principal(owner.into());
         let mut manifests: BTreeSet<Digest> = BTreeSet::new();
         for image in self.list().await?.names {
-            if self.is_visible_to(&reader, &image.name) {
+            // The caller may be a token, which sees less than its owner.
+            let name = image.name.reference.as_str();
+            let is_own = user_of(name).as_deref() == Some(owner) && folder::upload_name(name).is_none();
+            if (is_own || !is_private(name)) && self.is_visible_to(&reader, &image.name) {
                 manifests.extend(own_manifest(&image.name.reference, image.name.pinned()).ok());
             }
         }

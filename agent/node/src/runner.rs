@@ -39,7 +39,7 @@ use model::{
     error::Refusal,
     job::{Check, Health, Kind, stack::Published},
     resources::CPU,
-    task::symptom::{Symptom, SymptomKind},
+    task::symptom::{Symptom, SymptomKind, public_http_failure},
 };
 use oci::{
     bundle::{Bundle, Process},
@@ -374,12 +374,15 @@ impl Runner {
                             text = found.cause;
                             kind = found.kind;
                         }
-                        // All users see the reason, and a command or its output may contain passwords.
-                        let shown =
-                            if port.is_some() { text.as_str() } else { "its command did not succeed" };
+                        // All users see the reason, and a URL, a command or its output may contain passwords.
+                        let public = match port {
+                            Some(_) => public_http_failure(&text),
+                            None => Some(": its command did not succeed"),
+                        };
+                        let shown = public.map_or_else(|| format!(": {text}"), str::to_owned);
                         let mut symptom =
-                            Symptom::new(kind.clone(), &format!("a {check} check failed: {shown}"));
-                        symptom.set_output(port.is_none().then_some(text.as_str()));
+                            Symptom::new(kind.clone(), &format!("a {check} check failed{shown}"));
+                        symptom.set_output(public.map(|_| text.as_str()));
                         node.tell(Event::Run { run, event: RunEvent::NotReadyYet(Some(symptom)) });
                     }
                     let event = match timed_out {

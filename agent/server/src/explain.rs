@@ -67,9 +67,9 @@ impl ReadHandler for calls::ExplainJob {
         let response = gather::read(&cx, self).await?;
         let explained = response.decode()?;
         let asker = cx.stamp.principal.owner();
-        let mut names = reachability::problems(examiner, &job, asker, &explained).await;
         // Anybody may ask why a job is unreachable, but its domains are private.
         let may_read = cx.ledger().may_read_job(&cx.stamp.principal, &job);
+        let mut names = reachability::problems(examiner, &job, asker, may_read, &explained).await;
         if may_read && let Some(names) = &mut names {
             // Without a public node, the state of the proxy does not matter.
             match &explained.names {
@@ -240,7 +240,7 @@ impl DirectHandler for calls::Advise {
 impl DirectHandler for calls::Diagnose {
     type State = Examiner;
 
-    async fn respond(self, _: &Context<'_>, examiner: &Examiner, _: Client<'_>) -> Responded<Self> {
-        Ok(doctor::examine_cell(examiner).await)
+    async fn respond(self, cx: &Context<'_>, examiner: &Examiner, _: Client<'_>) -> Responded<Self> {
+        Ok(doctor::examine_cell(examiner, &cx.stamp.principal).await)
     }
 }

@@ -324,7 +324,7 @@ pub(crate) enum Image {
     /// Send an image from Docker, Podman or an archive to the cell
     ///
     /// Only the layers that the cell lacks are transferred. If a push is interrupted, repeat it within an hour to
-    /// continue after the last complete layer.
+    /// continue after the last complete layer. The image is private: other users cannot run it.
     #[command(after_help = "Examples:\n  covey image push app:2\n  covey image push app.tar --name app:2")]
     #[command(args = effect_options())]
     Push {
@@ -336,6 +336,8 @@ pub(crate) enum Image {
         name: Option<String>,
     },
     /// Load an image from a file: an OCI layout (directory or tar) or a `docker save` archive
+    ///
+    /// If you are an admin, this shares the image: every user can run it and read its files.
     #[command(after_help = "Example: covey image load app.tar")]
     #[command(args = effect_options())]
     Load {

@@ -57,7 +57,7 @@ pub(crate) use self::{
         rotation::rotation,
         upgrades::{aborted, finished, some_names, upgrade, upgrade_plan, upgrade_progress},
     },
-    images::{images, logged_in, pruned, removed},
+    images::{images, loaded, logged_in, pruned, removed},
     jobs::{
         endpoint::{endpoints, service},
         job::{environment, job, version},

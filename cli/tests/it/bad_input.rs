@@ -179,6 +179,8 @@ fn a_health_check_that_times_out_restarts_the_task_and_is_named() {
         ended["restarts"].as_u64() > before["restarts"].as_u64() || ended["state"] != "running",
         "{ended}"
     );
+    // All users see a task's reason.
+    assert!(!ended["reason"].to_string().contains("/healthz"), "{ended}");
     let events = node.events("web");
     assert!(events.contains("/healthz did not answer within 200 ms"), "{events}");
     node.until("web/0", |task| task["healthy"] == true && task["pid"] != before["pid"]);

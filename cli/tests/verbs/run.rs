@@ -266,7 +266,9 @@ fn an_image_file_is_sent_as_an_absolute_path() {
     let done = Finished::of(
         fake.command(&["image", "load", "app.tar", "--name", "app:2"]).current_dir("/tmp").output().unwrap(),
     );
-    assert_eq!(done.out, "REFERENCE  DIGEST           SIZE  NODES\napp:2      abababababab  1.0 MiB  -\n");
+    let table = "REFERENCE  DIGEST           SIZE  NODES\napp:2      abababababab  1.0 MiB  -\n";
+    let note = "note: every user can run and read a loaded image; `covey image push` keeps one private\n";
+    assert_eq!(done.out, format!("{table}{note}"));
     assert_eq!(
         fake.calls(),
         [Call::from(calls::LoadImage { path: "/tmp/app.tar".into(), name: Some("app:2".into()) })]

@@ -168,6 +168,7 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         Call::from(calls::LoadImage { path: "/a.tar".into(), name: Some("a:1".into()) }),
         Call::from(calls::UploadImage {
             name: "a:1".into(),
+            share: true,
             files: vec![api::documents::images::ArchiveFile {
                 path: "index.json".into(),
                 digest: "sha256:00".into(),

@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 /// The label with a node's architecture.
 pub const ARCH: &str = "arch";
 
+/// Precedes the names of the images that admins have pushed or built.
+pub const ADMIN_PREFIX: &str = "admins.invalid/";
+
 /// A processor architecture for which covey is built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::EnumString, strum::IntoStaticStr)]
 pub enum Architecture {

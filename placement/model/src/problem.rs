@@ -7,7 +7,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use crate::{fix::Fix, problem_kind::ProblemKind};
-use crate::{ids::NodeId, job::Band, util::open_enum::OpenEnum};
+use crate::{
+    ids::{JobKey, NodeId},
+    job::Band,
+    util::open_enum::OpenEnum,
+};
 
 /// One cause, with all tasks and nodes that it affects.
 // It is serialized as an item of `covey why --json`. The skipped fields appear in the two other formats, which are
@@ -56,6 +60,9 @@ pub struct Problem {
     /// The node that the reporting node cannot reach, or reaches only through a relay.
     #[serde(skip)]
     pub peer: Option<NodeId>,
+    /// The job whose readers alone may see the texts of a finding, which can name its routes, secrets or volumes.
+    #[serde(skip)]
+    pub private_to: Option<Box<JobKey>>,
     /// What the problem is about, if a node can have several of this kind: a job, a resource or a warning. `covey why`
     /// merges the problems of different nodes that have the same kind and topic.
     #[serde(skip)]
@@ -63,6 +70,25 @@ pub struct Problem {
 }
 
 impl Problem {
+    /// Marks the texts as private to the readers of `job`.
+    #[must_use]
+    pub fn of_job(self, job: &JobKey) -> Problem {
+        Problem { private_to: Some(Box::new(job.clone())), ..self }
+    }
+
+    /// Replaces the texts if they are private to a job that `may_read` rejects.
+    #[must_use]
+    pub fn for_reader(self, may_read: impl Fn(&JobKey) -> bool) -> Problem {
+        let Some(job) = self.private_to.as_deref().filter(|job| !may_read(job)) else { return self };
+        let cause = format!("{job} has a problem whose details you may not read");
+        let hint = "its owner or an admin can see them with `covey cell doctor`".to_owned();
+        let fixes = vec![Fix {
+            command: "covey cell doctor".into(),
+            text: "shows them to its owner or an admin".into(),
+        }];
+        Problem { cause, effect: "it affects only that job".into(), hint, fixes, ..self }
+    }
+
     /// Creates a problem that has no subject and no fix yet.
     pub fn new(severity: Severity, kind: ProblemKind, cause: String) -> Problem {
         Problem { severity, kind, cause, ..Problem::default() }

@@ -27,7 +27,7 @@ use std::{
 
 use ledger::{Ledger, Rotation};
 use model::{
-    ids::NodeId,
+    ids::{NodeId, Principal},
     obstacle::{format_amount, resource_name},
     problem::{Problem, ProblemKind, Severity},
     resources::Resources,
@@ -49,6 +49,8 @@ pub(crate) use self::voters::without_placer;
 pub struct CellFacts {
     pub this_node: NodeId,
     pub ledger: Arc<Ledger>,
+    /// Who has asked. They see no details of the jobs that they may not read.
+    pub reader: Option<Principal>,
     /// The level of the ledger.
     pub ledger_level: u32,
     /// The sum of all production and monitoring quotas.
@@ -129,6 +131,10 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Problem> {
     found.extend(unmet_promise(&facts.promised, &facts.examined.values().map(|node| &node.capacity).sum()));
     found.extend(domains::domains(&facts.domains, facts.now_ms));
     found.extend(facts.about_workers.iter().cloned());
+    if let Some(reader) = &facts.reader {
+        found =
+            found.into_iter().map(|it| it.for_reader(|job| facts.ledger.may_read_job(reader, job))).collect();
+    }
     found.sort_by_cached_key(|problem| {
         (problem.severity, problem.kind.to_string(), problem.nodes.clone(), problem.cause.clone())
     });

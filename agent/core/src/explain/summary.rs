@@ -146,7 +146,7 @@ impl Survey {
             let line = lines.find(|(failed, _)| Some(failed.run.key) == task);
             let of_check = found.check_output.clone().filter(|_| is_readable);
             let last_line = of_check.or_else(|| line.map(|(_, line)| line.clone()));
-            Problem { last_line, ..found.problem.clone() }
+            Problem { last_line, ..for_reader(found.problem.clone(), may_read) }
         };
         first_problems(problems, MAX_PROBLEMS).map(show).collect()
     }
@@ -157,7 +157,8 @@ impl Survey {
         let coverage = self.summary.coverage.clone();
         let items = self.shown(self.problems.iter(), may_read);
         let notes = self.not_running.iter().chain(&self.summary.notes).take(MAX_SUMMARY_ITEMS).cloned();
-        Problems { as_of, coverage, counts: self.summary.problem_counts, items, notes: notes.collect() }
+        let notes = notes.map(|note| for_reader(note, may_read)).collect();
+        Problems { as_of, coverage, counts: self.summary.problem_counts, items, notes }
     }
 
     /// Returns all problems, most severe first, with the jobs and nodes that they affect.
@@ -182,6 +183,7 @@ impl Survey {
     pub fn summary(&self, may_read: MayRead<'_>) -> CellSummary {
         let mut summary = self.summary.clone();
         summary.problems = self.shown(first_problems(self.problems.iter(), MAX_SUMMARY_ITEMS), may_read);
+        summary.notes = summary.notes.into_iter().map(|note| for_reader(note, may_read)).collect();
         summary.jobs = summary.jobs.into_iter().map(|line| line.for_reader(may_read)).collect();
         summary.updates.iter_mut().filter(|update| !may_read(&update.owner)).for_each(updates::redact);
         summary
@@ -283,6 +285,10 @@ impl Survey {
             tasks: tasks.iter().take(MAX_TASKS).map(documents::task).collect(),
         })
     }
+}
+
+fn for_reader(problem: Problem, may_read: MayRead<'_>) -> Problem {
+    problem.for_reader(|job| may_read(&job.owner))
 }
 
 fn cost(job: &Census<'_>) -> usize {

@@ -6,7 +6,7 @@ use model::{
     resources::CPU,
     task::{
         Cause, NOT_READY_PREFIX, State,
-        symptom::{Symptom, SymptomKind},
+        symptom::{Symptom, SymptomKind, public_http_failure},
     },
 };
 
@@ -212,16 +212,17 @@ impl NodeCore {
         }
         state.good = Some(false);
         let failed = format!("{} {check} checks failed in a row", state.failed);
-        let is_command = matches!(health.probe, Probe::Command { .. });
-        let output = is_command.then_some(text);
+        let of_request = public_http_failure(text);
+        let is_private = matches!(health.probe, Probe::Command { .. }) || of_request.is_some();
+        let output = is_private.then_some(text);
         let text = format!("{failed}: {text}");
-        // Reasons are visible to all users, so omit the command and its output, which may contain passwords.
+        // Reasons are visible to all users, so omit the URL, the command and its output, which may contain passwords.
         let cause = match timeout {
             Some(timeout) => format!("{failed}: {timeout}"),
-            None if is_command => failed,
+            None if is_private => failed + of_request.unwrap_or_default(),
             None => text.clone(),
         };
-        let reason = if is_command { format!("{cause}; `covey why` has the output") } else { cause.clone() };
+        let reason = if is_private { format!("{cause}; `covey why` has the output") } else { cause.clone() };
         self.dirty.insert(copy.key);
         let mut symptom = Symptom::new(kind, &cause);
         symptom.set_output(output);

@@ -38,6 +38,7 @@ pub(crate) async fn problems(
     examiner: &Examiner,
     job: &JobKey,
     asker: &str,
+    may_read: bool,
     why: &WhyJob,
 ) -> Option<Vec<NameProblem>> {
     let ledger = examiner.cell.state();
@@ -49,7 +50,8 @@ pub(crate) async fn problems(
     let nodes = examine_nodes(examiner, listed.map(|service| &**service)).await;
     let topic = Some(job.to_string());
     let findings = nodes.iter().flat_map(doctor::jobs::findings).filter(|finding| finding.topic == topic);
-    let mut problems: Vec<NameProblem> = findings.map(name_problem).collect();
+    let mut problems: Vec<NameProblem> =
+        findings.map(|finding| name_problem(finding.for_reader(|_| may_read))).collect();
     problems.dedup_by(|one, other| one.text == other.text);
     let is_stopped = |client: &JobKey| ledger.jobs.get(client).is_some_and(|record| record.stopped);
     problems.extend(refusals(job, &nodes, &list, is_stopped));

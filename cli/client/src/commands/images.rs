@@ -10,7 +10,12 @@ use std::{
 
 use api::{Secret, calls};
 
-use crate::{args::Image, failure::Failure, output, session::Session};
+use crate::{
+    args::Image,
+    failure::Failure,
+    output,
+    session::{Session, push::Audience},
+};
 
 pub(super) fn describe(args: &Image) -> String {
     match args {
@@ -33,10 +38,10 @@ pub(super) async fn image(args: Image, session: &Session) -> Result<(), Failure>
             session.out.print(&push::image(&source, name, session).await?, output::images)
         }
         Image::Load { file, name } if !session.is_local() => {
-            session.out.print(&push::archive(&file, name, session).await?, output::images)
+            session.out.print(&push::archive(&file, name, Audience::AllUsers, session).await?, output::loaded)
         }
         Image::Load { file, name } if file.as_os_str() == "-" => {
-            session.out.print(&piped::load(name, session).await?, output::images)
+            session.out.print(&piped::load(name, session).await?, output::loaded)
         }
         Image::Load { file, name } => {
             // Make the path absolute, because the agent reads the file and has a different working directory.
@@ -45,7 +50,7 @@ pub(super) async fn image(args: Image, session: &Session) -> Result<(), Failure>
                 Failure::Arguments(format!("the path {} is not UTF-8: rename the file", path.display()))
             })?;
             let call = calls::LoadImage { path: path.to_owned(), name };
-            session.out.print(&session.ask_with_bar(call).await?, output::images)
+            session.out.print(&session.ask_with_bar(call).await?, output::loaded)
         }
         Image::Pull { reference } => {
             session.out.print(&session.ask_with_bar(calls::PullImage { reference }).await?, output::images)

@@ -31,6 +31,15 @@ pub(crate) fn images(list: &List<Image>) -> String {
     lines + &notes(&list.coverage)
 }
 
+/// Formats the result of `image load`, which shares the image if an admin runs it.
+pub(crate) fn loaded(list: &List<Image>) -> String {
+    let mut lines = images(list);
+    if list.items.iter().any(|image| !image.reference.contains(".invalid/")) {
+        lines += "note: every user can run and read a loaded image; `covey image push` keeps one private\n";
+    }
+    lines
+}
+
 /// Formats the result of `image rm`, including any nodes that did not respond.
 pub(crate) fn removed(done: &ImageRemoved, reference: &str) -> String {
     format!("removed {}\n", printable(reference)) + &not_reached(&done.missing)

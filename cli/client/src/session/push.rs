@@ -24,9 +24,30 @@ pub(crate) use self::archive::Archive;
 
 const CHUNK_BYTES: u64 = 256 << 10;
 
-/// Pushes an archive, and waits until the nodes have stored it as the image `name`. Returns the node's response.
+/// Who may run an image that an admin sends. The images of other users are always private.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Audience {
+    Private,
+    AllUsers,
+}
+
+/// Pushes an archive as a private image.
 pub(crate) async fn send(archive: &Archive, name: &str, session: &Session) -> Result<Value, Failure> {
-    let call = calls::UploadImage { name: name.to_owned(), files: archive.files() };
+    send_for(Audience::Private, archive, name, session).await
+}
+
+/// Pushes an archive, and waits until the nodes have stored it as the image `name`. Returns the node's response.
+pub(crate) async fn send_for(
+    audience: Audience,
+    archive: &Archive,
+    name: &str,
+    session: &Session,
+) -> Result<Value, Failure> {
+    let call = calls::UploadImage {
+        name: name.to_owned(),
+        files: archive.files(),
+        share: audience == Audience::AllUsers,
+    };
     let (_, (mut from, mut to)) = session.open_stream(call).await?;
     let wanted = next_document(&mut from, &Progress::new()).await?;
     let wanted: MissingFiles = document::parse(&wanted.unwrap_or_default())?;

@@ -101,7 +101,7 @@ async fn interrupt_push(socket: &Path, files: &Files) -> u64 {
         contents.insert(digest.clone(), content.as_slice());
         listed.push(ArchiveFile { path: (*path).to_owned(), digest, bytes: content.len() as u64 });
     }
-    let call = calls::UploadImage { name: "app:1".into(), files: listed }.into();
+    let call = calls::UploadImage { name: "app:1".into(), files: listed, share: false }.into();
     let request = Request { protocol: PROTOCOL.into(), principal: None, id: RequestId("1".into()), call };
     let mut response = client::send(socket, &request).await.unwrap();
     let missing = loop {
@@ -210,4 +210,62 @@ fn a_service_that_was_never_built_can_be_previewed() {
         let preview = done(command);
         assert!(preview.contains("shop-web would be created"), "{preview}");
     }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn what_an_admin_pushes_or_mounts_is_private_until_they_load_it() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (nodes, addresses) = cell(dir, &["push-private"]);
+    let admin = &nodes[0];
+    let eve = log_in(dir, admin, &addresses[0], "eve");
+    let token = done(admin.command(&["token", "--role", "api", "--name", "ci", "--stack", "shop"]));
+    let ci = |args: &[&str]| {
+        let mut command = User(dir.join("ci")).command(args);
+        command.env("COVEY_SERVER", &addresses[0]).env("COVEY_TOKEN", &token);
+        command
+    };
+    let path = |name: &str| dir.join(name).display().to_string();
+    let job = |image: &str, volumes: &str| {
+        let task = format!("image = '{image}'\ncommand = ['/base']\nvolumes = [{volumes}]");
+        fs::write(
+            dir.join("job.toml"),
+            format!("name = 'shop-web'\nstack = 'shop'\ncount = 0\n[task]\n{task}"),
+        )
+        .unwrap();
+        path("job.toml")
+    };
+
+    write_archive(dir, "wiki");
+    done(admin.command(&["image", "push", &path("app.tar"), "--name", "wiki-app:1"]));
+    fs::write(dir.join("app.ini"), "x".repeat(400_000)).unwrap();
+    let service = "{ image: 'wiki-app:1', entrypoint: /base, scale: 0, volumes: ['./app.ini:/app.ini:ro'] }";
+    fs::write(dir.join("compose.yaml"), format!("name: wiki\nservices:\n  app: {service}\n")).unwrap();
+    done(admin.command(&["run", &path("compose.yaml")]));
+
+    let list: Value = serde_json::from_str(&done(admin.command(&["image", "ls", "--json"]))).unwrap();
+    let mut private = list["items"].as_array().unwrap().clone();
+    private.retain(|image| image["reference"].as_str().unwrap().contains("wiki-app"));
+    assert_eq!(private.len(), 2, "{list}");
+    for image in private {
+        let name = image["reference"].as_str().unwrap();
+        let repository = name.split(':').next().unwrap();
+        for reference in [name.to_owned(), format!("{repository}@{}", image["digest"].as_str().unwrap())] {
+            let file = job("hello:1", &format!("{{ path = '/conf', image = '{reference}' }}"));
+            assert_refused(eve.command(&["run", &file]), "has no access");
+            assert_refused(ci(&["run", &file]), "has no access");
+        }
+    }
+    for list in [eve.command(&["image", "ls", "--json"]), ci(&["image", "ls", "--json"])] {
+        assert!(!done(list).contains("wiki-app"));
+    }
+
+    // The token can deploy what the admin has built for its own stack.
+    write_archive(dir, "shop");
+    done(admin.command(&["image", "push", &path("app.tar"), "--name", "shop-web:1"]));
+    done(ci(&["run", &job("shop-web:1", "")]));
+
+    assert!(done(admin.command(&["image", "load", &path("app.tar")])).contains("every user can run"));
+    done(eve.command(&["run", &job("app:1", "")]));
 }

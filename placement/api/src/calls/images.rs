@@ -46,13 +46,16 @@ calls! {
         images: |call| NamedImages::Pulled(&call.reference),
     }
 
-    /// Loads an image from the files of the client's archive. Unless the caller is an admin, the name is valid only for them.
+    /// Loads an image from the files of the client's archive. The image is private, unless an admin shares it.
     ///
     /// The node acknowledges the call with an empty document, and then responds with `MissingFiles`. The client sends the
     /// content of those files, one after the other.
     pub struct UploadImage {
         name: String [MAX_IMAGE],
         files: Vec<ArchiveFile> [ArchiveFile::MAX_COUNT],
+        /// Lets all users run the image. Has no effect unless the caller is an admin.
+        #[serde(default)]
+        share: bool,
     } -> List<Image> {
         route: Upload,
         verb: Verb::new("image push", Need::Login, Audited::AtEnd).not_for_tasks(),

@@ -129,6 +129,17 @@ impl SymptomKind {
     }
 }
 
+/// Returns what all users may learn of a failed HTTP check, as the end of a sentence, or `None` if `text` describes
+/// something else. The URL may contain a key, and the response may contain anything.
+pub fn public_http_failure(text: &str) -> Option<&'static str> {
+    let is_timeout = text.contains(" did not answer within ");
+    text.starts_with("GET http://").then_some(if is_timeout {
+        ": the program did not answer within the timeout"
+    } else {
+        ""
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -160,5 +171,17 @@ mod tests {
         ]);
         let kinds: Option<Vec<SymptomKind>> = serde_json::from_value(stored.clone()).ok();
         assert_eq!(serde_json::json!(kinds), stored);
+    }
+
+    #[test]
+    fn the_url_of_a_failed_check_is_not_public() {
+        let public =
+            |end: &str| super::public_http_failure(&format!("GET http://10.0.0.1:80/up?key=s3cret {end}"));
+        assert_eq!(public("answered 500"), Some(""));
+        assert_eq!(
+            public("did not answer within 9 ms"),
+            Some(": the program did not answer within the timeout")
+        );
+        assert_eq!(super::public_http_failure("no connection to 10.0.0.1:80"), None);
     }
 }

@@ -41,12 +41,19 @@ pub fn failing_domains(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
 pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Problem> {
     let names = domains.names();
     let mut found = if names.is_empty() { Vec::new() } else { Vec::from_iter(proxy_finding(domains)) };
-    found.extend(names.values().filter_map(|route| certificate_finding(domains, route, now_ms)));
+    found.extend(
+        names
+            .values()
+            .filter_map(|route| Some(certificate_finding(domains, route, now_ms)?.of_job(&route.job))),
+    );
     let lacks_port = |it: &&JobRoute| !it.is_stopped && it.port.is_none() && it.route.redirect.is_none();
     for JobRoute { route, job, .. } in domains.routes.iter().filter(lacks_port) {
         let text = format!("{route} routes to a port that the current version of {job} does not have");
         let hint = "run the job's file again";
-        found.push(at_risk(ProblemKind::Domain, Vec::new(), text, "its clients get HTTP status 502", hint));
+        found.push(
+            at_risk(ProblemKind::Domain, Vec::new(), text, "its clients get HTTP status 502", hint)
+                .of_job(job),
+        );
     }
     found.extend(closed_path_notes(domains));
     found.extend(loop_findings(domains));
@@ -65,7 +72,10 @@ fn closed_path_notes(domains: &Domains) -> Vec<Problem> {
             let hint = format!(
                 "covey start {job}; after covey rm {job}, the route {wider} gets these requests, without this protection"
             );
-            notes.push(note(ProblemKind::Domain, Vec::new(), text, "its clients get HTTP status 503", &hint));
+            notes.push(
+                note(ProblemKind::Domain, Vec::new(), text, "its clients get HTTP status 503", &hint)
+                    .of_job(job),
+            );
         }
     }
     notes

@@ -50,7 +50,7 @@ fn finding(issue: &JobIssue, node: &str) -> Option<Problem> {
             (job, note(ProblemKind::Killed, nodes, cause, effect, &hint))
         }
     };
-    Some(Problem { topic: Some(job.to_string()), ..problem })
+    Some(Problem { topic: Some(job.to_string()), ..problem.of_job(job) })
 }
 
 #[cfg(test)]
@@ -71,6 +71,14 @@ mod tests {
             finding(&issue, "n1").map(|problem| problem.severity)
         };
         assert_eq!([79, 80, 99].map(severity), [None, Some(Severity::Waiting), Some(Severity::Broken)]);
+    }
+
+    #[test]
+    fn only_a_reader_of_the_job_sees_the_texts_of_its_finding() {
+        let issue = JobIssue::VolumeUse { job: db(), index: 0, name: "payroll".into(), used_percent: 99 };
+        let found = finding(&issue, "n1").unwrap();
+        assert!(found.clone().for_reader(|_| true).cause.contains("payroll"));
+        assert!(!format!("{:?}", found.for_reader(|_| false)).contains("payroll"));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    ids::NodeId,
+    ids::{JobKey, NodeId},
     problem::{Fix, Problem, ProblemKind, Severity},
 };
 use placement::view::{NodeStatus, View};
@@ -55,6 +55,7 @@ pub(super) fn reported_by_nodes(view: &View) -> Vec<Found> {
         if matches!(problem.kind, ProblemKind::VolumeFull | ProblemKind::Killed | ProblemKind::TaskNetwork)
             && let Some((owner, job)) = problem.topic.as_ref().and_then(|topic| topic.split_once('/'))
         {
+            found.problem = found.problem.of_job(&JobKey { owner: owner.to_owned(), name: job.to_owned() });
             found.problem.subject = job.to_owned();
             found.problem.job = Some(job.to_owned());
             found.problem.owner = Some(owner.to_owned());

@@ -430,7 +430,7 @@ impl<'a> Draft<'a> {
             return Err(needs_client(format!("the image {name} would have to be made from a file")));
         }
         if self.ledger.role(&self.cx.stamp.principal) != Some(Role::Admin) {
-            self.images.check_registry(name, false).await?;
+            self.images.check_registry(&self.cx.stamp.principal, name, false).await?;
         }
         let resolved = store::resolve(&self.cx, self.images, name).await;
         let digest =

@@ -15,12 +15,12 @@ pub(crate) async fn check(cx: &Context<'_>, images: &Images) -> Result<(), Refus
     }
     match cx.forwarded.request.call.rules().images() {
         NamedImages::None => Ok(()),
-        NamedImages::Used(reference) => images.check_registry(reference, false).await,
-        NamedImages::Pulled(reference) => images.check_registry(reference, true).await,
+        NamedImages::Used(reference) => images.check_registry(&cx.stamp.principal, reference, false).await,
+        NamedImages::Pulled(reference) => images.check_registry(&cx.stamp.principal, reference, true).await,
         NamedImages::OfJobs(documents) => {
             for document in documents {
                 for reference in document.job()?.images() {
-                    images.check_registry(reference, false).await?;
+                    images.check_registry(&cx.stamp.principal, reference, false).await?;
                 }
             }
             Ok(())

@@ -93,7 +93,7 @@ impl UploadHandler for calls::UploadImage {
     ) -> Responded<Self> {
         let name = self.name.as_str();
         let images = &uploads.images.charged_to(namespace(cx));
-        let reference = images.name_of_upload(name, namespace(cx))?;
+        let reference = images.name_of_upload(name, namespace(cx), self.share)?;
         images.check_jobs_using(&cx.stamp.principal, name)?;
         images.make_room_for(&reference).await?;
         out.request_upload().await?;
@@ -200,8 +200,7 @@ async fn load_file(
     Ok(documents::list(clock::now().wall_ms, Coverage::default(), items))
 }
 
-/// Returns the user to whom this client's image names are private, or `None` for an admin, whose names apply
-/// to everyone.
+/// Returns the user to whom this client's image names are private, or `None` for an admin.
 fn namespace<'a>(cx: &'a Context<'_>) -> Option<&'a str> {
     (cx.ledger().role(&cx.stamp.principal) != Some(Role::Admin)).then_some(cx.stamp.principal.owner())
 }
@@ -336,6 +335,9 @@ async fn check_not_outdated(
     }
     let newer = images.newer_private_image(name, &job.owner, user_since_ms(cx, &job.owner)).await;
     let Some(newer) = newer.filter(|newer| !shared.is_same(Pinned(&newer.pinned))) else { return Ok(()) };
+    if Box::pin(images.admin_upload(name)).await.is_some_and(|upload| upload.set_ms >= newer.set_ms) {
+        return Ok(());
+    }
     let message = format!(
         "the name is ambiguous: for an admin it means {}, but `{}` or their API token has since stored {} under it",
         shared.short_digest(),
@@ -353,10 +355,15 @@ async fn check_not_outdated(
 pub(crate) async fn resolve(cx: &Context<'_>, images: &Images, name: &str) -> Result<String, Refusal> {
     super::visibility::check(cx, name)?;
     let user = namespace(cx);
-    if user.is_some() {
+    let since_ms = user_since_ms(cx, cx.stamp.principal.owner());
+    if let Some(user) = user {
         images.check_access(&cx.stamp.principal, name).await?;
+        if let Some(upload) = Box::pin(images.admin_upload_for(&cx.stamp.principal, name)).await {
+            let own = Box::pin(images.newer_private_image(name, user, since_ms)).await;
+            return Ok(own.filter(|own| own.set_ms > upload.set_ms).unwrap_or(upload).pinned);
+        }
     }
-    images.charged_to(user).resolve_for(name, user, user_since_ms(cx, cx.stamp.principal.owner())).await
+    images.charged_to(user).resolve_for(name, user, since_ms).await
 }
 
 /// Reads the configuration of an image, from other nodes or the registry if this node does not have it.
@@ -411,7 +418,7 @@ impl DirectHandler for calls::RemoveImage {
         cx.cell.catch_up().await;
         match namespace(cx) {
             Some(user) => Ok(images.remove_own(&self.reference, user).await?),
-            None => Ok(images.remove(&self.reference).await?),
+            None => Ok(images.remove_as_admin(&self.reference).await?),
         }
     }
 }

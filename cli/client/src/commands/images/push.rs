@@ -9,7 +9,7 @@ use crate::{
     failure::Failure,
     session::{
         Session,
-        push::{self, Archive, engine},
+        push::{self, Archive, Audience, engine},
     },
 };
 
@@ -21,13 +21,18 @@ pub(super) async fn image(source: &str, name: Option<String>, session: &Session)
         || path.join("oci-layout").is_file()
         || (path.is_file() && path.extension().is_some());
     if is_archive {
-        return archive(path, name, session).await;
+        return archive(path, name, Audience::Private, session).await;
     }
     push::send(&engine::export(source)?, name.as_deref().unwrap_or(source), session).await
 }
 
 /// Pushes a file, a directory, or standard input if the path is `-`.
-pub(super) async fn archive(path: &Path, name: Option<String>, session: &Session) -> Result<Value, Failure> {
+pub(super) async fn archive(
+    path: &Path,
+    name: Option<String>,
+    audience: Audience,
+    session: &Session,
+) -> Result<Value, Failure> {
     let archive = if path.as_os_str() == "-" {
         piped::reject_terminal()?;
         Archive::from_stream(io::stdin().lock()).map_err(Failure::system("read standard input"))?
@@ -42,5 +47,5 @@ pub(super) async fn archive(path: &Path, name: Option<String>, session: &Session
     let Some(name) = name.or(names.pop()) else {
         return Err(Failure::Arguments("the archive does not name its image: add --name NAME:TAG".into()));
     };
-    push::send(&archive, &name, session).await
+    push::send_for(audience, &archive, &name, session).await
 }

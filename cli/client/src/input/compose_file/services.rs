@@ -101,9 +101,10 @@ pub(super) async fn check_images_are_in_cell(
     Ok(())
 }
 
-/// Whether a name in the cell stands for `wanted`. A user's own image has a prefix, and `__` before a registry's port.
+/// Whether a name in the cell stands for `wanted`. A private image has a prefix, and `__` before a registry's port.
 fn is_name_of(stored: &str, wanted: &Reference) -> bool {
     let name = stored.split_once(".user.invalid/").map_or(stored, |(_, name)| name);
+    let name = name.strip_prefix(model::image::ADMIN_PREFIX).unwrap_or(name);
     name.replace(':', "__") == wanted.to_string().replace(':', "__")
 }
 
