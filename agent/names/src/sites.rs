@@ -1,9 +1,12 @@
 //! Decides when the name of a site, which is a domain that the cell's proxy serves, resolves to that proxy.
 //!
-//! Any owner can claim any name without proof. A claim must therefore never take a name away from the tasks of
+//! covey does not verify who owns a name. A claim must therefore never take a name away from the tasks of
 //! another owner, not even while the host's resolver is down.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +22,9 @@ pub struct Sites {
     pub admin: String,
     /// The owner of each lowercase name.
     pub owners: BTreeMap<String, String>,
+    /// The names that somebody else, such as a token, may have claimed for the admin. They do not apply to all tasks.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub delegated: BTreeSet<String>,
 }
 
 /// When a name resolves to the proxy.
@@ -35,7 +41,7 @@ impl Sites {
     /// Returns `None` if the name never resolves to the proxy for the tasks of the owner `client`.
     pub(crate) fn precedence(&self, name: &str, client: &str, host_search: &str) -> Option<Precedence> {
         let owner = self.owners.get(name)?;
-        if owner == client || *owner == self.admin {
+        if owner == client || (*owner == self.admin && !self.delegated.contains(name)) {
             // Many resolvers return 127.0.0.1 for these names, which is the task itself.
             let is_localhost = name.ends_with(".localhost");
             return Some(if is_localhost { Precedence::Always } else { Precedence::IfUnknown });
@@ -45,5 +51,24 @@ impl Sites {
         let is_searched =
             host_search.split_whitespace().any(|it| it.trim_end_matches('.').eq_ignore_ascii_case(parent));
         (PRIVATE_DOMAINS.contains(&parent) && !is_searched).then_some(Precedence::IfNonexistent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_a_token_claims_for_the_admin_does_not_redirect_other_owners() {
+        let name = "api.payments.example";
+        let mut sites = Sites {
+            proxy: Ipv4Addr::new(240, 9, 0, 99),
+            admin: "root".into(),
+            owners: BTreeMap::from([(name.to_string(), "root".to_string())]),
+            delegated: BTreeSet::new(),
+        };
+        assert_eq!(sites.precedence(name, "ann", ""), Some(Precedence::IfUnknown));
+        sites.delegated.insert(name.to_string());
+        assert_eq!(sites.precedence(name, "ann", ""), None);
     }
 }

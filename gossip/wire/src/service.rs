@@ -52,6 +52,8 @@ pub struct Service {
     pub published: Vec<Published>,
     /// The names in the job's `domain`.
     pub domains: Vec<String>,
+    /// Whether the job's ports and domains count as a tenant's, although its owner is an admin.
+    pub is_delegated: bool,
     /// Fallback port numbers. If a task does not have the first port of a pair, its connections go to the
     /// second.
     pub moved_ports: Vec<(u16, u16)>,

@@ -173,6 +173,8 @@ fn key_needing(document: &Value, right: &str) -> Option<String> {
             share_of(item).is_some_and(|share| share.to_string() == path)
         }),
         "host.low_ports" => find_item(document, "/publish", is_low_port).or_else(|| key("/publish")),
+        "ports" => key("/publish"),
+        "domain" => key("/domain"),
         "estimate.off" => key("/task/estimate"),
         "grace.long" => key("/task/grace"),
         "band.production" | "band.monitoring" => key("/band"),

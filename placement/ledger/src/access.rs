@@ -2,6 +2,7 @@
 
 pub(crate) mod api_tokens;
 pub(crate) mod bounds;
+pub(crate) mod claims;
 pub(crate) mod default_band;
 pub(crate) mod entering;
 pub mod grants;

@@ -633,6 +633,10 @@ impl Command {
             | Command::StepRelease { .. }
             | Command::StepUpdate { step: UpdateStep::Ready, .. } => level::LEVEL_2_1,
             Command::Mirror(step) => step.change.level(),
+            Command::Grant { give, .. } if access::claims::has_new_claim(give) => level::LEVEL_2_1,
+            Command::ApiToken { token, .. } if access::claims::has_new_claim(&token.rights) => {
+                level::LEVEL_2_1
+            }
             Command::Monitoring(Monitoring::RemoveRule { name, .. }) if name == "volume-diverged" => {
                 level::LEVEL_2_1
             }

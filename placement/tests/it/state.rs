@@ -2,6 +2,7 @@
 
 mod api_tokens;
 pub(crate) mod bounds;
+mod claims;
 mod clock;
 pub(crate) mod current_count;
 pub(crate) mod default_band;

@@ -222,6 +222,8 @@ impl Week<'_> {
     fn add_tenant(&self) {
         self.log_in();
         self.admin("covey user quota set ann production cpu=2 memory=4GiB");
+        self.team.refused(ANN, "covey run site.toml --wait", "covey user grant ann ports:8091");
+        self.admin("covey user grant ann ports:8091");
         self.team.run(ANN, "covey run site.toml --wait");
         self.team.refused(ANN, "covey stop root/etcd", "may not");
     }

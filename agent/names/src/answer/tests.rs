@@ -110,7 +110,8 @@ fn a_site_resolves_to_the_proxy_but_takes_no_name_from_another_owner() {
     let domain = Domain { host_search: "corp.internal Home.arpa.", ..DOMAIN };
     for (name, owner, expected) in cases {
         let owners = BTreeMap::from([(name.to_string(), owner.to_string())]);
-        let sites = Sites { proxy: Ipv4Addr::new(240, 9, 0, 99), admin: "root".into(), owners };
+        let sites =
+            Sites { proxy: Ipv4Addr::new(240, 9, 0, 99), admin: "root".into(), owners, delegated: [].into() };
         let task = ANN.map(|ann| Task { sites: Some(&sites), ..ann });
         let found = match reply(&question(name, Rtype::A), Transport::Udp, task, domain, find) {
             Reply::Answer(answer) => shown(&answer),

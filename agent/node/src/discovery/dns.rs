@@ -346,7 +346,10 @@ fn sites(services: &LocalServices, range: Ipv4Net) -> Option<Sites> {
     for service in services.list.iter() {
         owners.extend(service.domains.iter().map(|name| (name.clone(), service.job.owner.clone())));
     }
-    Some(Sites { proxy: service_address(range, proxy.address?), admin: proxy.job.owner.clone(), owners })
+    let of_delegates = services.list.iter().filter(|service| service.is_delegated);
+    let delegated = of_delegates.flat_map(|service| service.domains.iter().cloned()).collect();
+    let admin = proxy.job.owner.clone();
+    Some(Sites { proxy: service_address(range, proxy.address?), admin, owners, delegated })
 }
 
 /// Returns how long after the last write `services` should be written, or `None` if nothing has changed.

@@ -229,11 +229,15 @@ impl Rules {
     }
 }
 
+/// Returns the ports that tenants have published, or tokens and other delegates of an admin.
 fn ports_of_tenants(cell: &Cell, local: &LocalServices) -> BTreeSet<Published> {
     let ledger = cell.state();
     let mut ports = BTreeSet::new();
     for service in local.list.iter() {
-        if !service.published.is_empty() && ledger.ceilings_of(&service.job.owner).is_some() {
+        if service.published.is_empty() {
+            continue;
+        }
+        if service.is_delegated || ledger.ceilings_of(&service.job.owner).is_some() {
             ports.extend(service.published.iter().copied());
         }
     }

@@ -181,6 +181,9 @@ fn the_port_of_another_stack_is_refused_with_its_line_until_that_is_stopped() {
     let [shop, blog] = [("shop", "15430"), ("blog", "15431")].map(|(name, port)| {
         write(node.dir.path(), &format!("{name}/compose.yaml"), &file.replace("PORT", port))
     });
+    let refused = text(&ann.command(&["run", &shop]).output().unwrap());
+    assert!(refused.contains("covey user grant ann ports:15430 ports:15432"), "{refused}");
+    assert!(node.covey(&["user", "grant", "ann", "ports:15430-15432"]).status.success());
     done(ann.command(&["run", &shop]));
     let refused = text(&ann.command(&["run", &blog]).output().unwrap());
     let wanted =

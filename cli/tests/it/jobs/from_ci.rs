@@ -2,6 +2,7 @@
 
 use std::{
     env, fs,
+    net::{TcpListener, TcpStream},
     os::unix::fs::symlink,
     process::{Command, Stdio},
 };
@@ -106,6 +107,30 @@ fn the_workflow_deploys_a_good_release_and_fails_for_a_bad_one() {
     until("the audit log names the token", || {
         text(&node.covey(&["audit", "--user", "ci@root"])).contains("root/shop-web")
     });
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_token_takes_neither_an_outside_domain_nor_the_port_of_a_program() {
+    let address = "127.0.0.1:15491";
+    let program = TcpListener::bind(address).unwrap();
+    let node = Node::start("cpu=2,memory=1GiB");
+    let mut runner = Runner::new(&node);
+    runner.check_out("");
+    let publish = format!("covey run web.toml --set 'publish=[\"{address}:80\"]'");
+    runner.fails(&publish, "--grant ports:15491");
+    runner
+        .fails("covey run web.toml --set domain=api.payments.example", "--grant domain:api.payments.example");
+
+    let create = ["token", "--role", "api", "--name", "wide", "--stack", "shop", "--grant", "ports:15491"];
+    runner.token = done(support::command(node.dir.path(), &create));
+    done(runner.shell(&publish));
+    let is_withheld = || text(&node.covey(&["why", "shop-web"])).contains("released_ports");
+    until("the node withholds the port", is_withheld);
+    drop(program);
+    assert!(node.covey(&["restart", "shop-web"]).status.success());
+    assert!(TcpStream::connect(address).is_err());
+    assert!(is_withheld());
 }
 
 #[testing::needs(root, tools)]

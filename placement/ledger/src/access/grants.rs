@@ -12,6 +12,7 @@ use model::{
     },
 };
 
+use super::claims::Claim;
 use crate::{Answer, Ledger, Role, answer::store, wording::excerpt};
 
 /// Maximum number of rights of a principal.
@@ -54,15 +55,15 @@ pub const HOST_PATH: &str = "host.path:";
 pub const HOST_WRITE: &str = "host.write:";
 /// Prefix of the right to mount one NFS share, or all shares of a server.
 const NFS: &str = "nfs:";
-/// Publish privileged ports, which are those below 1024.
-const LOW_PORTS: &str = "host.low_ports";
 
 /// Every right that can be granted, with its description. The help of `covey user grant` and the documentation are
 /// generated from this table.
-pub const RIGHTS: [(&str, &str); 18] = [
+pub const RIGHTS: [(&str, &str); 20] = [
     ("jobs:OWNER", "change the jobs of OWNER, and see what they contain: a team has jobs in common"),
     ("read.jobs", "see the environment, commands, logs and versions of all jobs"),
     ("admin.jobs", "change and see all jobs"),
+    ("domain:SUFFIX", "serve a domain and all names below it, such as domain:example.org; domain:* for all"),
+    ("ports:FROM-TO", "publish the ports in a range, such as ports:8000-8099; ports:8080 for one"),
     ("band.production", "run jobs in the band production without quota"),
     ("band.monitoring", "run jobs in the band monitoring without quota"),
     ("estimate.off", "reserve the full limits of tasks, whatever they use"),
@@ -76,7 +77,7 @@ pub const RIGHTS: [(&str, &str); 18] = [
     ("kernel.device:/dev/NAME", "use a device of the node"),
     ("host.path:/PATH", "read what is below a path of the node"),
     ("host.write:/PATH", "read and change what is below a path of the node, as root"),
-    ("host.low_ports", "publish ports below 1024"),
+    ("host.low_ports", "publish ports below 1024, like ports:1-1023"),
     ("nfs:SERVER:/PATH", "read and change an NFS share; nfs:SERVER for all shares of the server"),
 ];
 
@@ -93,9 +94,9 @@ pub(crate) fn is_right(text: &str) -> bool {
         !name.is_empty() && name.len() <= 64 && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_')
     };
     let band = |name: &str| Band::ALL.iter().any(|band| band.is_prod() && band.as_str() == name);
-    [ADMIN_JOBS, READ_JOBS, HOST_NETWORK, HOST_USERS, NO_SECCOMP, NO_ESTIMATE, LONG_GRACE, LOW_PORTS]
-        .contains(&text)
+    [ADMIN_JOBS, READ_JOBS, HOST_NETWORK, HOST_USERS, NO_SECCOMP, NO_ESTIMATE, LONG_GRACE].contains(&text)
         || [PRIVILEGED, HOST_NAMESPACES].contains(&text)
+        || Claim::parse(text).is_some()
         || text.strip_prefix(JOBS).is_some_and(name::is_label)
         || text.strip_prefix(BAND).is_some_and(band)
         || text.strip_prefix(CAPABILITY).is_some_and(|name| name == "*" || word(name))
@@ -116,9 +117,6 @@ pub fn required_rights(job: &Job) -> BTreeSet<String> {
         job.templates().flat_map(|task| container_rights(&task.container)).collect();
     if job.templates().any(|task| !task.estimate) {
         needed.insert(NO_ESTIMATE.to_string());
-    }
-    if job.publish.iter().any(|published| !published.wants_free_port() && published.port < 1024) {
-        needed.insert(LOW_PORTS.to_string());
     }
     if job.templates().any(|task| task.grace_ms > MAX_GRACE_MS) {
         needed.insert(LONG_GRACE.to_string());
@@ -164,6 +162,9 @@ pub(crate) fn container_rights(container: &Container) -> Vec<String> {
 
 /// Whether one of `rights` includes the needed one.
 pub(crate) fn covered(rights: &BTreeSet<String>, needed: &str) -> bool {
+    if let Some(needed) = Claim::parse(needed) {
+        return rights.iter().filter_map(|right| Claim::parse(right)).any(|claim| claim.includes(&needed));
+    }
     // The right to a share does not cover paths below it: a symbolic link there could lead to another export.
     let has_server =
         needed.starts_with(NFS) && needed.split_once(":/").is_some_and(|(server, _)| rights.contains(server));

@@ -77,6 +77,7 @@ impl Ledger {
         if role != Role::Admin {
             self.authorize_domains(&command.documents())?;
             self.authorize_ports(principal, &command.documents())?;
+            self.authorize_claims(principal, &command.documents())?;
         }
         if let Command::Submit(new) = command {
             for implied in new.implied_commands() {

@@ -42,6 +42,8 @@ impl Ledger {
         check_expected(expect, key, self.jobs.get(key).map(|r| &**r))?;
         let schedule = self.next_schedule(at, key, document)?;
         let adopts_variants = self.level >= LEVEL_2_1;
+        let is_delegated = at.by.is_some_and(|by| self.is_delegate(by, &key.owner))
+            || self.jobs.get(key).is_some_and(|earlier| earlier.is_delegated);
         match self.job_mut(key).filter(|record| !record.is_ended()) {
             None => {
                 let service_address = self.assign_service_address(key);
@@ -53,6 +55,7 @@ impl Ledger {
                     record.nodes = self.inherited_nodes(key);
                 }
                 record.has_short_pause = self.level >= LEVEL_2_1;
+                record.is_delegated = is_delegated;
                 if let Some(earlier) = self.jobs.get(key) {
                     record.has_short_pause = earlier.has_short_pause;
                     record.chosen_ports.clone_from(&earlier.chosen_ports);
@@ -86,6 +89,7 @@ impl Ledger {
                 }
                 if matches!(answer, Answer::Done { changed: true, .. }) {
                     record.schedule = schedule;
+                    record.is_delegated = is_delegated;
                     record.stopped_indexes.clear();
                     for index in record.failed() {
                         record.restart(index, at.index);

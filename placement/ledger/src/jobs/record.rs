@@ -52,6 +52,10 @@ pub struct JobRecord {
     /// Whether the job was first created at the ledger level of covey 2.1, which has a shorter default for `max_pause`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_short_pause: bool,
+    /// Whether somebody who is not an admin, such as a token, has ever changed this job of an admin. It stays set,
+    /// because a rollback can bring that change back (PROTOCOL granted-claims).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_delegated: bool,
     /// What users have requested for this job during the current freeze.
     pub asked: Option<Box<Asked>>,
     /// The nodes on which a system job should run.

@@ -131,7 +131,7 @@ fn what_reaches_into_the_node_needs_a_right() {
         json!([{"host": "/srv", "path": "/a", "write": true}, {"host": "/etc", "path": "/b"}]);
     (job["task"]["sysctls"], job["task"]["network"]) = (json!({"net.core.somaxconn": 9}), json!("private"));
     let needed = Vec::from_iter(required_rights(&Job::from_submission(&job).unwrap()));
-    assert_eq!(needed, ["host.low_ports", "host.path:/etc", "host.write:/srv", "kernel.cap.net_admin"]);
+    assert_eq!(needed, ["host.path:/etc", "host.write:/srv", "kernel.cap.net_admin"]);
     for (key, value) in [
         ("network", json!("host")),
         ("sysctls", json!({"kernel.core_pattern": "|/x"})),

@@ -9,13 +9,13 @@ use crate::world::{World, job};
 
 const TTL_MS: u64 = 1 << 30;
 
-fn ci(owner: &str, stack: Option<&str>, rights: &[&str]) -> ApiToken {
+pub(super) fn ci(owner: &str, stack: Option<&str>, rights: &[&str]) -> ApiToken {
     let rights = rights.iter().map(ToString::to_string).collect();
     ApiToken { name: "ci".into(), owner: owner.into(), stack: stack.map(String::from), rights }
 }
 
 /// Lets the admin ops create a token whose hash repeats `digit`.
-fn create(world: &mut World, digit: &str, token: ApiToken) -> Option<Principal> {
+pub(super) fn create(world: &mut World, digit: &str, token: ApiToken) -> Option<Principal> {
     let hash = digit.repeat(64);
     let index = world.ledger.applied + 1;
     let stamp = RequestStamp { principal: user("ops"), id: RequestId(index.to_string()), node: None };

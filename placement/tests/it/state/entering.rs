@@ -126,6 +126,10 @@ fn a_teammate_of_root_gets_neither_the_keys_of_the_proxy_nor_where_a_link_leads(
 fn the_owner_of_a_domain_has_the_names_below_it_unless_an_admin_delegates_one() {
     let site = |name: &str| json!({"domain": name, "task.ports": ["http"]});
     let mut world = cell();
+    world.ledger.level = ledger::level::LEVEL_2_1;
+    for who in ["ann", "bob"] {
+        grant(&mut world, who, &["domain:example.org"], &[]);
+    }
     world.submit("ann", "web", site("shop.example.org"));
     assert_eq!(may(&world, &user("ops"), &run("bob", "web", site("bob.shop.example.org"))), "yes");
     world.submit("bob", "web", site("bob.shop.example.org"));
@@ -147,6 +151,8 @@ fn the_owner_of_a_domain_has_the_names_below_it_unless_an_admin_delegates_one() 
 fn a_public_suffix_does_not_give_its_owner_the_names_below_it() {
     let site = |name: &str| json!({"domain": name, "task.ports": ["http"]});
     let mut world = cell();
+    world.ledger.level = ledger::level::LEVEL_2_1;
+    grant(&mut world, "bob", &["domain:*"], &[]);
     world.submit("ann", "uk", site("co.uk"));
     world.submit("ann", "duck", site("duckdns.org"));
     world.submit("bob", "web", site("www.bob.co.uk"));

@@ -220,6 +220,7 @@ fn a_user_cannot_take_the_ports_of_others(cell: &Cell, thief: &Task) {
     let bind = |pid: i32, port: u16| inside(pid, || TcpListener::bind(("0.0.0.0", port))).unwrap();
     let _held = [8080, 20_000].map(|port| bind(thief.process(), port));
     drop(bind(cell.holder_pid("h1").unwrap(), 20_000));
+    cell.covey("h1", &["user", "grant", "ann", "ports:8080"]).unwrap();
     run_as(cell, "ann", &[server_job(cell, "site", "node=h1", "publish = ['8080:80']")]);
     for host in ["h1", "h2"] {
         let published = address(cell, host, 8080).unwrap();

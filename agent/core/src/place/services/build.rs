@@ -275,6 +275,7 @@ fn without_tasks(wanted: &DesiredJob, is_awaited: bool) -> Service {
         stack,
         published: job.map(|job| record.published(job)).unwrap_or_default(),
         domains: job.into_iter().flat_map(|job| &job.domain).map(|route| route.name.clone()).collect(),
+        is_delegated: record.has_delegated_claims(),
         moved_ports: wanted.moved_ports.clone(),
         groups: wanted.templates().map(|task| Group::of(&wanted.key.owner, &task.container)).collect(),
         allow: wanted.job.as_ref().map(|job| job.allow.clone()).unwrap_or_default(),

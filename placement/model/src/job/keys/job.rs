@@ -201,7 +201,7 @@ pub static JOB: Keys = Keys {
         job_setting(
             "publish",
             TEXTS,
-            "Ports on every node that forward to a port of the job: `\"8080:80\"`, `\"127.0.0.1:5432:5432\"`, `\"53:53/udp\"`. With `\"80\"` or `\"127.0.0.1::80\"`, the cell chooses a free port. Below 1024 they need the right `host.low_ports`.",
+            "Ports on every node that forward to a port of the job: `\"8080:80\"`, `\"127.0.0.1:5432:5432\"`, `\"53:53/udp\"`. With `\"80\"` or `\"127.0.0.1::80\"`, the cell chooses a free port. A fixed port needs the right `ports:PORT`.",
         ),
         key(
             "copy_of",
