@@ -80,6 +80,7 @@ fn remove_network(data: &Path) {
     let remove = r#"
         rm -f "/run/covey/$0.dir"
         nft delete table ip "covey-$0"
+        ip xfrm policy deleteall action block priority "$2"
         ip link delete "cvm$1"
         for metric in "$2" "$(($2 + 2147483648))"; do
             ip route | grep " metric $metric " | while read -r route; do ip route delete ${route%% metric *} metric "$metric"; done

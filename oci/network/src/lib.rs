@@ -25,6 +25,7 @@ mod conntrack;
 mod error;
 pub mod files;
 mod forwarding;
+mod interlock;
 mod links;
 mod needs;
 mod netlink;
@@ -214,6 +215,7 @@ impl Networks {
         let mut host = host_socket()?;
         links::remove(&mut host, &links::parking::name(self.node))?;
         routes::remove(&mut host, self.node)?;
+        interlock::cover(self.node, &[]).map_err(Error::step("remove covey's IPsec policies"))?;
         let table = self.table(rules)?;
         forwarding::disable(table)?;
         table.remove()

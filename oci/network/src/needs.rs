@@ -7,6 +7,7 @@
 //! | Forwarding on each link, and no IPv6 on covey's own | [`Networks::restore`] |
 //! | The node's addresses, its routes, and links that are up | [`Networks::restore`] |
 //! | The size and the timeouts of the table of connections | [`Networks::restore_settings`] |
+//! | The IPsec policies that stop containers while the rules are missing | [`Networks::restore_interlock`] |
 //! | Two rules in Docker's chain `DOCKER-USER` | [`restore_docker_rules`] |
 //! | A link to each container | Nothing, see [`Networks::unlinked`] |
 //!
@@ -15,7 +16,7 @@
 
 use std::{fs, io, process::Command};
 
-use crate::{Networks, error::Error, links::ALL_LINKS};
+use crate::{Networks, error::Error, interlock, links::ALL_LINKS};
 
 /// A sysctl that covey raises to a minimum, and never lowers.
 struct Minimum {
@@ -63,6 +64,18 @@ impl Networks {
         self.install(rules, topology)?;
         self.park_trapped(self.table(rules)?)?;
         Ok(was_missing)
+    }
+
+    /// Makes containers lose their connections whenever the packet rules are missing. Does nothing until the network
+    /// is enabled.
+    ///
+    /// The effect outlasts the agent, and the rules of covey 2.0 would let no packet pass. Call this only if the node
+    /// cannot return to that version.
+    pub fn restore_interlock(&self) -> Result<(), Error> {
+        let rules = self.rules.lock();
+        let Some(topology) = &rules.topology else { return Ok(()) };
+        interlock::cover(self.node, &topology.blocks)
+            .map_err(Error::step("add IPsec policies with the kernel module xfrm_user"))
     }
 
     /// Raises the settings of the table of connections while the network is enabled. Returns the timeouts that stay

@@ -180,7 +180,7 @@ fn remove_except(
 }
 
 /// The metric that distinguishes this node's routes from those of other agents on the machine.
-fn metric(node: u64) -> u32 {
+pub(crate) fn metric(node: u64) -> u32 {
     (node as u32 >> 1).max(1)
 }
 

@@ -65,6 +65,8 @@ pub const CHECK_MARK: u32 = 0x63;
 pub(crate) const REPLAY_MARK: u32 = 0x64;
 /// The mark of the connections that a background container on another node has opened.
 pub(crate) const BACKGROUND_MARK: u32 = 0x65;
+/// The bit in a packet's mark which shows that the rules have seen the packet (see [`crate::interlock`]).
+pub(crate) const SCREENED_MARK: u32 = 0x80;
 
 /// Returns the netfilter log group that receives a node's trapped SYNs. Other programs tend to use low numbers.
 pub(crate) fn log_group(node: u64) -> u16 {

@@ -3,6 +3,7 @@
 use std::{thread, time::Duration};
 
 use agent_member::journal::Journal;
+use ledger::level::LEVEL_2_1;
 use oci_network::{Monitor, restore_docker_rules};
 
 use crate::runner::Containers;
@@ -27,6 +28,11 @@ pub(super) fn run(containers: &Containers, journal: &Journal) {
             journal.node("rules_restored", text.to_string());
         }
         networks.restore_settings();
+        // Until the ledger has this level, the node can return to a version whose rules do not pass the interlock.
+        if containers.cell.state().level >= LEVEL_2_1 {
+            let interlock = networks.restore_interlock();
+            journal.warn_while("a flush of nftables would lift the network policy", interlock.as_ref().err());
+        }
 
         let docker = restore_docker_rules(has_seen_change || has_docker_failed);
         has_docker_failed = docker.is_err();

@@ -360,6 +360,12 @@ pub(crate) fn has_mark(mark: u32) -> Rule {
     vec![meta(MetaKey::Mark), compare(Operator::Equal, mark.to_ne_bytes())]
 }
 
+/// Sets these bits in the packet's mark, and keeps the others.
+pub(crate) fn add_to_mark(bits: u32) -> Rule {
+    let write = Expressions::Meta(vec![Meta::Key(MetaKey::Mark), Meta::SourceRegister(Register::Reg1)]);
+    vec![meta(MetaKey::Mark), bitwise(&(!bits).to_ne_bytes(), &bits.to_ne_bytes()), write]
+}
+
 pub(crate) fn connection_has_mark(mark: u32) -> Rule {
     vec![other("ct", &[(1, 1), (2, CT_MARK)]), compare(Operator::Equal, mark.to_ne_bytes())]
 }

@@ -14,9 +14,9 @@ use netlink_packet_netfilter::nftables::{InetHookNumber, MetaKey, Operator};
 use super::{
     elements::Set,
     expressions::{
-        ACK, DESTINATION, DESTINATION_PORT, First, RST, Rule, SOURCE, SOURCE_PORT, accept, balance,
-        change_address, change_port, connection_has_mark, discard, do_not_track, forged, has_dscp, has_mark,
-        invalid, is_in, is_new, is_reply, is_request, is_syn, joined, jump, linked, local, log_to,
+        ACK, DESTINATION, DESTINATION_PORT, First, RST, Rule, SOURCE, SOURCE_PORT, accept, add_to_mark,
+        balance, change_address, change_port, connection_has_mark, discard, do_not_track, forged, has_dscp,
+        has_mark, invalid, is_in, is_new, is_reply, is_request, is_syn, joined, jump, linked, local, log_to,
         mark_connection, masquerade, outside, overwrite, ping, protocol, record_in, reset, routed_via,
         sent_by_user, set_dscp, set_tcp_flags, source_nat, tcp_flag, to_port, to_ports, translate,
         translated, unanswered, unassured, unreachable, within,
@@ -25,7 +25,8 @@ use super::{
 use crate::{
     links::{self, ALL_LINKS, ALL_MESH_DEVICES},
     settings::{
-        BACKGROUND_MARK, CHECK_MARK, NodeAccess, REPLAY_MARK, Topology, gateway, log_group, mesh_next_hop,
+        BACKGROUND_MARK, CHECK_MARK, NodeAccess, REPLAY_MARK, SCREENED_MARK, Topology, gateway, log_group,
+        mesh_next_hop,
     },
 };
 
@@ -74,7 +75,7 @@ pub(crate) enum Chain {
     Screen,
     /// Translates the destinations of arriving packets.
     Prerouting,
-    /// Handles the packets for services that have no endpoint.
+    /// Marks packets for the interlock, and handles those for services that have no endpoint.
     Unserved,
     Forward,
     /// Limits what containers reach on the node.
@@ -212,6 +213,7 @@ impl Layout {
         let mut rules = Rules::default();
         rules.add(Chain::Refuse, [protocol(libc::IPPROTO_TCP), reset()]);
         rules.add(Chain::Refuse, [unreachable()]);
+        self.mark_as_screened(&mut rules);
         self.guard_the_cell(&mut rules);
         self.mark_for_the_mesh(&mut rules);
         self.enforce_policy(&mut rules);
@@ -235,6 +237,19 @@ impl Layout {
 
     fn gateways(&self) -> impl Iterator<Item = Ipv4Net> {
         self.topology.blocks.iter().map(|block| gateway(block.addr()).into())
+    }
+
+    /// Lets the cell's packets pass [`crate::interlock`]. This happens after NAT, and after the chains in which other
+    /// programs usually overwrite the mark. The node's own packets keep their marks, which other rules compare.
+    fn mark_as_screened(&self, rules: &mut Rules) {
+        let Topology { ranges, blocks, .. } = &self.topology;
+        let unrouted = blocks.iter().filter(|block| !ranges.iter().any(|range| range.contains(*block)));
+        for &network in ranges.iter().chain(unrouted) {
+            for field in [SOURCE, DESTINATION] {
+                let arrives = linked(MetaKey::Iifname, LOOPBACK_LINK, Operator::NotEqual);
+                rules.add(Chain::Unserved, [within(field, network), arrives, add_to_mark(SCREENED_MARK)]);
+            }
+        }
     }
 
     /// Keeps the cell's addresses inside the cell: a neighbour cannot route packets in, and none leave unencrypted.

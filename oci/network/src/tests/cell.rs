@@ -135,7 +135,7 @@ impl Node {
     }
 
     pub(super) fn enable(&self) -> Result<(), Error> {
-        self.run(|| self.networks.enable(&self.topology))
+        self.run(|| self.networks.enable(&self.topology).and_then(|()| self.networks.restore_interlock()))
     }
 
     pub(super) fn update(&self, update: Update) {

@@ -13,7 +13,7 @@ fn table_handle(host: &Host) -> String {
 
 /// Describes everything that an agent may change on a machine.
 fn footprint(host: &Host) -> String {
-    let routes = host.ip("route show\naddr show dev lo");
+    let routes = host.ip("xfrm policy count\nroute show\naddr show dev lo");
     format!("{routes}{}{}", host.nft("list ruleset"), host.is_set("conf/eth0/forwarding"))
 }
 

@@ -136,6 +136,7 @@ fn a_worker_reaches_only_what_its_block_is_permitted() {
     ]);
     let task = worker.task(2);
     worker.nft("flush ruleset");
+    worker.ip("xfrm policy flush");
     for client in [&task, &worker] {
         assert_eq!(client.ask(open.port(80)), open.sees(client));
         assert_eq!(client.ask(published.port(80)), published.sees(client));
@@ -263,4 +264,31 @@ fn exactly_the_packets_of_background_containers_and_their_responses_are_marked()
         assert_eq!(client.ask(server.port(80)), server.sees(client));
     }
     assert_eq!(server.ask(batch.port(80)), batch.sees(&server));
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn without_the_rules_containers_lose_their_connections_rather_than_their_policy() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let near = one.task(2);
+    let far = two.task(2);
+    let stranger = one.container(3, STRANGERS);
+    one.allow(&[near.address, far.address]);
+    two.allow(&[near.address, far.address]);
+    let inbox = one.udp(9000);
+
+    one.nft("flush ruleset");
+    stranger.is_ignored(near.port(80));
+    stranger.is_ignored(far.port(80));
+    far.is_ignored(near.port(80));
+    for node in [one.address, one.uplink()] {
+        stranger.udp(0).send_to(b"?", at(node, 9000)).unwrap();
+    }
+    assert_silent(&inbox);
+
+    assert!(one.agent(Networks::restore));
+    assert_eq!(far.ask(near.port(80)), near.sees(&far));
+    assert_eq!(stranger.ask(near.port(80)), REFUSED);
 }
