@@ -203,6 +203,7 @@ def changes():
     assert call("POST", "/cell/freeze", {"for_ms": 60_000})["frozen"] == call("GET", "/summary")["frozen"]
     assert call("POST", "/cell/thaw")["changed"]
     assert "pending" in call("GET", "/cell/propagation")
+    call("POST", "/cell/rotation/dismiss")
     rotation = call("POST", "/cell/rotation", {"grace_ms": 3_600_000})["id"]
     assert call("POST", "/cell/rotation/finish")["id"] == call("GET", "/cell/rotation")["id"] == rotation > 0
     while call("GET", "/cell/rotation")["stage"] != "done":

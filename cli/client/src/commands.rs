@@ -74,13 +74,13 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
         Verb::Node(Node::Agent(args)) => runtime::get(Need::Agent)?.agent(*args, socket),
         Verb::Join(args) if args.uses_ssh() => {
             let session = connect(given, node.as_deref(), chosen, out.is_json())?;
-            block_on(remote::until_interrupted(remote::join(&args, &session)))?
+            block_on(remote::join(&args, &session))?
         }
         Verb::Init(_) | Verb::Join(_) if named || node.is_some() => {
             Err(Failure::Arguments("it sets up a machine: leave out --node and --socket".into()))
         }
         Verb::Init(args) => match args.destination.clone() {
-            Some(to) => block_on(remote::until_interrupted(remote::init(&to, &args, chosen, out)))?,
+            Some(to) => block_on(remote::init(&to, &args, chosen, out))?,
             None => runtime::get(Need::Setup)?.init(args, out),
         },
         Verb::Join(args) => runtime::get(Need::Setup)?.join(args, out),

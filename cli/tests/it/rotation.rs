@@ -214,4 +214,8 @@ fn a_cell_of_two_is_recovered_during_a_rotation_and_after_it() {
         removed.contains("It has the key of the cell's authority. Replace that now: covey cell rotate"),
         "{removed}"
     );
+    assert!(removed.contains("a rotation locks out"), "{removed}");
+    assert!(findings(&first).contains(&"rotation_advised".into()));
+    done(first.command(&["cell", "rotate", "--dismiss"]));
+    assert!(!findings(&first).contains(&"rotation_advised".into()));
 }

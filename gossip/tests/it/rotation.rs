@@ -113,6 +113,7 @@ fn formats() {
     let mut all = lines(vec![
         Call::from(calls::Rotate { step: RotateCall::Start { grace_ms: 1 } }),
         Call::from(calls::Rotate { step: RotateCall::Finish }),
+        Call::from(calls::Rotate { step: RotateCall::Dismiss }),
         Call::from(calls::ShowRotation { wait_for: Some(7) }),
         Call::from(calls::Trust {
             address: "n1:7411".into(),

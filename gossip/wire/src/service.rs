@@ -50,6 +50,8 @@ pub struct Service {
     pub stack: Option<Box<StackMember>>,
     /// The ports on every node that route to this service.
     pub published: Vec<Published>,
+    /// Whether workers must not open the ports that are published on 127.0.0.1, because the job may not run there.
+    pub hides_local_ports: bool,
     /// The names in the job's `domain`.
     pub domains: Vec<String>,
     /// Whether the job's ports and domains count as a tenant's, although its owner is an admin.
@@ -93,6 +95,11 @@ impl Service {
             reached: self.reached.clone(),
             ..*self
         }
+    }
+
+    /// Whether workers forward this published port of the job.
+    pub fn is_open_on_workers(&self, port: &Published) -> bool {
+        !(self.hides_local_ports && port.is_local())
     }
 
     /// Whether the tasks of `group` may connect to this job.

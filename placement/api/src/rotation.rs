@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The default grace period in which users can get their new certificates, in milliseconds.
 pub const DEFAULT_GRACE_MS: u64 = 10_000;
 
-/// An admin's rotation request. Both variants immediately return a `documents::rotation::Rotation`.
+/// An admin's rotation request. Each variant immediately returns a `documents::rotation::Rotation`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RotateCall {
@@ -14,6 +14,8 @@ pub enum RotateCall {
     Start { grace_ms: u64 },
     /// Ends the grace period of the rotation in progress.
     Finish,
+    /// Ends the reminder that a former full node may have kept the key.
+    Dismiss,
 }
 
 /// New PEM certificates for a user who connected with a certificate from the old authority. The node sends

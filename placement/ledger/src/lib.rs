@@ -168,6 +168,10 @@ pub struct Ledger {
     /// The latest rotation of the cell's certificate authority. The record contains no secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Arc<Rotation>>,
+    /// The full nodes that were removed or demoted, and may have kept the current authority's key. Each name has the
+    /// value of `applied` at that time.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_key_holders: BTreeMap<String, u64>,
     /// The activation of the latest placer.
     pub activation: Activation,
     pub placer: Option<NodeId>,
@@ -270,6 +274,7 @@ impl Default for Ledger {
             level: level::first(),
             upgrade: None,
             rotation: None,
+            former_key_holders: BTreeMap::new(),
             activation: Activation::default(),
             placer: None,
             roster: SharedMap::new(),
@@ -630,6 +635,7 @@ impl Command {
             Command::Label { labels, .. } if labels.contains_key(TEST_LABEL) => TEST_LEVEL,
             Command::Clock(_)
             | Command::Copy { .. }
+            | Command::Rotation(RotationStep::Dismiss)
             | Command::StepRelease { .. }
             | Command::StepUpdate { step: UpdateStep::Ready, .. } => level::LEVEL_2_1,
             Command::Mirror(step) => step.change.level(),

@@ -131,6 +131,7 @@ pub enum ProblemKind {
     Unheard,
     LostChanges,
     OtherAuthority,
+    RotationAdvised,
     RotationUnfinished,
     MissedRotation,
 

@@ -163,6 +163,30 @@ def node_finds_the_command(cell):
     cell.expect_gone(problem)
 
 
+ROTATION_ADVISED = "A full node was removed or demoted, and may have kept the key of the cell's authority."
+
+
+def remove_full_node(cell):
+    cell.lab("kill h2")
+    cell.expect(r"h2 is gone")
+    assert "a rotation locks out" in cell.covey("node rm h2")
+    return cell.expect(r"h2 may have kept the key")
+
+
+@kind("rotation_advised", cause=ROTATION_ADVISED, fix="Run `covey cell rotate`.", hosts=2)
+def key_is_replaced(cell):
+    problem = remove_full_node(cell)
+    follow_words(cell, problem, r"covey cell rotate(?! --)")
+    cell.expect_gone(problem)
+
+
+@kind("rotation_advised", cause=ROTATION_ADVISED, fix="If you still trust the machine, run `covey cell rotate --dismiss`.", hosts=2)
+def reminder_is_dismissed(cell):
+    problem = remove_full_node(cell)
+    follow_words(cell, problem, r"covey cell rotate --dismiss")
+    cell.expect_gone(problem)
+
+
 @kind("rotation_unfinished", cause="A rotation of the cell's authority waits for users.", fix="Wait, or run `covey cell rotate --finish`. Users who have not connected since then need a new token.")
 def rotation_is_finished(cell):
     cell.covey("cell rotate --grace 24h --no-wait")

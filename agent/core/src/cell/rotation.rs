@@ -4,9 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger::{Ledger, Rotation, RotationStage, RotationStep};
-use model::ids::{CellId, NodeId};
+use ledger::{Ledger, ROOT, Rotation, RotationStage, RotationStep};
+use model::{
+    ids::{CellId, NodeId},
+    util::text::list,
+};
 use wire::rotation::Authorities;
+
+use super::recovery::names;
 
 /// How long a stage waits for a live node, in milliseconds. The timeout prevents a single node from keeping
 /// the old authority valid.
@@ -14,6 +19,22 @@ const NODE_TIMEOUT_MS: u64 = 60_000;
 /// How long a stage waits for a node that appears dead. A newly started placer may simply not have seen it
 /// yet.
 const DEAD_NODE_TIMEOUT_MS: u64 = 3_000;
+
+/// Describes who would need a new token after a rotation that starts now.
+pub fn locked_out(ledger: &Ledger, alive: &BTreeSet<NodeId>) -> String {
+    let mut parts = Vec::new();
+    let absent = names(ledger, ledger.roster.keys().copied().filter(|node| !alive.contains(node)));
+    if !absent.is_empty() {
+        parts.push(format!("the nodes that are off ({})", list(&absent)));
+    }
+    let users: Vec<&str> =
+        ledger.principals.keys().map(|user| user.0.as_str()).filter(|user| *user != ROOT).collect();
+    if !users.is_empty() {
+        parts.push(format!("the users who do not connect during its grace period (of {})", list(&users)));
+    }
+    parts.push("everyone with a join, login or API token".to_owned());
+    list(&parts)
+}
 
 /// What a node does with its authorities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -309,9 +309,16 @@ fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
 /// A rotation that takes this much longer than its grace period is stuck, in milliseconds.
 const MAX_DELAY_MS: u64 = 5 * 60_000;
 
-/// Reports an unfinished rotation, and any nodes that missed one. `now_ms` is Unix time.
+/// Reports a rotation that is advisable or unfinished, and any nodes that missed one. `now_ms` is Unix time.
 pub(crate) fn rotation_findings(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
     let mut found = Vec::from_iter(ledger.running_rotation().map(|it| unfinished(ledger, it, now_ms)));
+    let holders: Vec<&str> = ledger.former_key_holders.keys().map(String::as_str).collect();
+    if !holders.is_empty() && ledger.running_rotation().is_none() {
+        let text = format!("{} may have kept the key of the cell's authority", list(&holders));
+        let means = "whoever has the disk of a former full node may be able to decrypt secrets and pose as any node or user";
+        let hint = "replace the key with `covey cell rotate`, which ends all tokens and locks out the nodes and users that are not connected; if you still trust the machine, run `covey cell rotate --dismiss`";
+        found.push(note(ProblemKind::RotationAdvised, Vec::new(), text, means, hint));
+    }
     let missed = names(ledger, ledger.missed_rotation());
     if !missed.is_empty() {
         let address = ledger.placer.and_then(|node| ledger.roster.get(&node)?.addr.as_deref());

@@ -123,7 +123,10 @@ impl Rules {
         let redirects: BTreeMap<_, _> = redirects
             .map(|(from, it)| (from, Redirect { to: it.to, only_balanced: it.only_balanced }))
             .collect();
-        let mut public = self.published.hold(self.routes.published(range), |text| self.journal.warn(text));
+        let closed = ports_closed_here(&self.containers.cell, local);
+        let mut wanted = self.routes.published(range);
+        wanted.retain(|(port, _)| !closed.contains(port));
+        let mut public = self.published.hold(wanted, |text| self.journal.warn(text));
         public.extend(self.proxy_ports(&public));
         locked(&self.containers.network.failed_ports).clone_from(&self.published.failed);
 
@@ -227,6 +230,17 @@ impl Rules {
         });
         enabled.await?
     }
+}
+
+/// On a worker, returns the local ports of the jobs that may not run on workers.
+fn ports_closed_here(cell: &Cell, local: &LocalServices) -> BTreeSet<Published> {
+    let mut ports = BTreeSet::new();
+    if cell.state().is_worker(cell.me()) {
+        for service in local.list.iter() {
+            ports.extend(service.published.iter().copied().filter(|port| !service.is_open_on_workers(port)));
+        }
+    }
+    ports
 }
 
 /// Returns the ports that tenants have published, or tokens and other delegates of an admin.

@@ -28,6 +28,7 @@ impl ChangeHandler for calls::Rotate {
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let step = match self.step {
             RotateCall::Finish => RotationStep::Finish,
+            RotateCall::Dismiss => RotationStep::Dismiss,
             RotateCall::Start { grace_ms } => {
                 let ledger = cx.ledger();
                 let has = cx.identity.authorities();
@@ -39,7 +40,7 @@ impl ChangeHandler for calls::Rotate {
             }
         };
         let (_, changed) = cx.propose(Command::Rotation(step)).await?;
-        if changed && self.step != RotateCall::Finish {
+        if changed && matches!(self.step, RotateCall::Start { .. }) {
             let text = format!("{} started a rotation of the cell's authority", cx.by());
             cx.record(of_cell("rotation_started", text));
         }

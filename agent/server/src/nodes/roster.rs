@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use agent_control::{errors::invalid, roster::find_node, rotation::lead};
 use agent_core::{
-    cell::voters::{check_leave, check_remove},
+    cell::{
+        rotation::locked_out,
+        voters::{check_leave, check_remove},
+    },
     explain::doctor::voter_loss,
 };
 use agent_member::{
@@ -170,7 +173,9 @@ impl ChangeHandler for calls::RemoveNode {
         // Read first, because the removal forgets the volumes that no job needs.
         let volumes = cx.ledger().tasks_with_volumes_on(id);
         let changed = cx.commit(Command::Remove { node: id, proof }, event).await?;
-        Ok(Removed { id: Some(id), name, changed, had_key, volumes })
+        let ledger = cx.ledger();
+        let rotation_locks_out = (!ledger.is_worker(id)).then(|| locked_out(&ledger, &cx.cell.peers.alive()));
+        Ok(Removed { id: Some(id), name, changed, had_key, rotation_locks_out, volumes })
     }
 }
 

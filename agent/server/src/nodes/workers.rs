@@ -11,6 +11,7 @@ use agent_control::{
     errors::{invalid, no_quorum},
     roster::find_node,
 };
+use agent_core::cell::rotation::locked_out;
 use agent_images::Images;
 use agent_member::{
     cell::Cell,
@@ -173,7 +174,10 @@ impl ChangeHandler for calls::ChangeWorker {
         let event = of_node(kind, &name, format!("{} {text}", cx.by()));
         let changed = cx.commit(Command::Worker(id, step), event).await?;
         let worker = cx.ledger().roster.get(&id).and_then(|member| member.worker.clone());
+        let is_demoted = changed && matches!(change, WorkerChange::Demote);
+        let rotation_locks_out = is_demoted.then(|| locked_out(&cx.ledger(), &cx.cell.peers.alive()));
         Ok(RoleChanged {
+            rotation_locks_out,
             id,
             name,
             worker: worker.is_some(),

@@ -146,6 +146,8 @@ pub(super) fn changes() -> Vec<Route> {
         ) -> Rotation, |_| calls::Rotate { step: RotateCall::Start { grace_ms } }),
         route!(POST "/v1/cell/rotation/finish", "Ends the grace period of the rotation", () -> Rotation,
             |_| calls::Rotate { step: RotateCall::Finish }),
+        route!(POST "/v1/cell/rotation/dismiss", "Ends the reminder to rotate the cell's authority", () -> Rotation,
+            |_| calls::Rotate { step: RotateCall::Dismiss }),
         route!(POST "/v1/nodes/{node}/drain", "Drains a node, which moves its tasks to other nodes", (
             /// Tasks that have not moved after this time are stopped.
             deadline_ms: Option<u64>,

@@ -263,6 +263,9 @@ pub(crate) struct Rotate {
     /// End the grace period of the current rotation, and wait until it is done
     #[arg(long, conflicts_with = "grace")]
     pub(crate) finish: bool,
+    /// Do not rotate, and end the reminder that a former full node may have kept the key
+    #[arg(long, conflicts_with_all = ["grace", "no_wait", "finish", "status"])]
+    pub(crate) dismiss: bool,
     /// Only show the newest rotation
     #[arg(long, conflicts_with_all = ["grace", "no_wait", "finish"])]
     pub(crate) status: bool,

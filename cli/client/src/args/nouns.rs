@@ -98,7 +98,7 @@ pub(crate) enum Node {
     /// Use this for a node that will not come back. Its name becomes free, and its key is never accepted
     /// again. The command fails for a node that is alive; run `covey node leave` on that node instead. If a node
     /// is compromised, --force removes it immediately: the other nodes reject it, and its tasks are placed
-    /// elsewhere. If it has ever been a voter, run `covey cell rotate` afterwards.
+    /// elsewhere. If it was a full node, run `covey cell rotate` afterwards.
     ///
     /// Tasks with volumes on the node keep waiting until you restore their backups or let them start empty.
     /// A task with `copies = 2` fails over instead, if its other copy is in sync.

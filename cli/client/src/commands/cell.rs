@@ -56,6 +56,12 @@ pub(super) async fn site_authority(session: &Session) -> Result<(), Failure> {
 }
 
 pub(super) async fn rotate(args: Rotate, session: &Session) -> Result<(), Failure> {
+    if args.dismiss {
+        let text = |_: &Rotation| {
+            "the cell keeps its authority, and `covey why` no longer asks for a rotation".to_owned()
+        };
+        return session.show(calls::Rotate { step: RotateCall::Dismiss }, text).await;
+    }
     let call = match args {
         Rotate { status: true, .. } => Call::from(calls::ShowRotation { wait_for: None }),
         Rotate { finish: true, .. } => Call::from(calls::Rotate { step: RotateCall::Finish }),

@@ -87,6 +87,7 @@ calls! {
         action: |call, action| match call.step {
             RotateCall::Start { grace_ms } => action.each("grace_ms=", [grace_ms]),
             RotateCall::Finish => action.with("--finish"),
+            RotateCall::Dismiss => action.with("--dismiss"),
         },
         events: ["rotation_started"],
     }

@@ -188,6 +188,9 @@ pub struct RoleChanged {
     pub worker: bool,
     /// The upper limit on the capacity that a worker is credited with.
     pub capacity: Option<Resources>,
+    /// If the node may have kept the key of the cell's authority: whom `covey cell rotate` would lock out now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rotation_locks_out: Option<String>,
     pub changed: bool,
 }
 
@@ -219,6 +222,9 @@ pub struct Removed {
     /// rotate` replaces the key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub had_key: bool,
+    /// If the node may have kept the key of the cell's authority: whom `covey cell rotate` would lock out now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rotation_locks_out: Option<String>,
     /// The tasks whose volumes are on the removed machine, as `OWNER/JOB/INDEX`. These tasks do not start
     /// without their volumes.
     #[serde(skip_serializing_if = "Vec::is_empty")]

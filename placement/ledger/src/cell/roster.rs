@@ -121,8 +121,11 @@ impl Ledger {
             let message = format_args!("the node {node} is the placer");
             return Err(Refusal::conflict(message, "stop its agent, and another node takes over"));
         }
-        if self.roster.remove(&node).ok_or_else(|| no_node(node))?.worker.is_some() {
+        let member = self.roster.remove(&node).ok_or_else(|| no_node(node))?;
+        if member.worker.is_some() {
             self.entrusted.insert(node, Default::default());
+        } else {
+            self.note_former_key_holder(&member.name);
         }
         self.removed.insert(node);
         self.forget_unused_volumes_on(node);

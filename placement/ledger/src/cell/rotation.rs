@@ -14,6 +14,7 @@ use crate::{
     Answer, Command, Ledger, Sealed,
     answer::{CHANGED, UNCHANGED, store},
     context::Context,
+    level::LEVEL_2_1,
 };
 
 /// The valid range of `Rotation::grace_ms`. Connected users need a moment to get new certificates, and a
@@ -67,7 +68,7 @@ pub struct NewAuthority {
     pub certificate: String,
 }
 
-/// A step of a rotation. Admins propose `Start` and `Finish`, and the placer proposes the rest. A step that
+/// A step of a rotation. Admins propose `Start`, `Finish` and `Dismiss`, and the placer proposes the rest. A step that
 /// names a stale rotation or authority has no effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -76,6 +77,8 @@ pub enum RotationStep {
     Start { old: CellId, grace_ms: u64 },
     /// Shortens the grace period to its minimum.
     Finish,
+    /// Forgets the nodes that may have kept the key, without a rotation.
+    Dismiss,
     /// Announces the new authority. A placer that lacks the key of an earlier offer replaces that offer.
     Offer { id: u64, new: NewAuthority },
     /// These nodes have completed the stage.
@@ -123,6 +126,13 @@ impl Ledger {
         missed.copied().filter(|node| self.roster.contains_key(node)).collect()
     }
 
+    /// Records that a node stops being a full node. Any full node may have been given the key, as a voter or as a spare.
+    pub(crate) fn note_former_key_holder(&mut self, name: &str) {
+        if self.level >= LEVEL_2_1 {
+            self.former_key_holders.insert(name.to_owned(), self.applied);
+        }
+    }
+
     /// Rejects a value that is sealed to the authority that the last rotation retired, because nobody could
     /// decrypt it.
     pub(crate) fn check_sealed(&self, command: &Command) -> Result<(), Refusal> {
@@ -139,6 +149,10 @@ impl Ledger {
     pub(crate) fn step_rotation(&mut self, at: &Context<'_>, step: &RotationStep) -> Result<Answer, Refusal> {
         let mut rotation = match (step, self.rotation.as_deref()) {
             (RotationStep::Start { old, grace_ms }, _) => return self.start_rotation(at, old, *grace_ms),
+            (RotationStep::Dismiss, _) => {
+                let forgotten = std::mem::take(&mut self.former_key_holders);
+                return Ok(Answer::done(!forgotten.is_empty()));
+            }
             (_, Some(rotation)) => rotation.clone(),
             (_, None) => return Ok(UNCHANGED),
         };
@@ -176,6 +190,8 @@ impl Ledger {
             {
                 rotation.missed.append(&mut rotation.behind);
                 rotation.missed.retain(|node| self.roster.contains_key(node));
+                // A node that left during the rotation may have the new key.
+                self.former_key_holders.retain(|_, left| *left >= rotation.id);
                 rotation.stage = RotationStage::Done;
                 rotation.stage_ms = at.ms;
                 rotation.waiting.clear();

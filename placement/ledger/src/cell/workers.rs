@@ -222,6 +222,7 @@ impl Ledger {
                 member.set_worker(Some(worker.clone()));
                 member.leaving = false;
                 entrusted = Arc::new(kept.clone());
+                self.note_former_key_holder(&old.name);
             }
             (WorkerStep::Promote, Some(_)) => member.set_worker(None),
             // A demotion was interrupted.

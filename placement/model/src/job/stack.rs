@@ -41,6 +41,11 @@ pub struct Published {
 }
 
 impl Published {
+    /// Whether only a node's own programs can connect to the port.
+    pub fn is_local(&self) -> bool {
+        self.address.is_some_and(|address| address.is_loopback())
+    }
+
     /// Whether the job leaves the choice of the port to the cell.
     pub fn wants_free_port(&self) -> bool {
         self.port == 0

@@ -120,6 +120,25 @@ fn a_rotation_ends_only_when_each_value_is_sealed_again_and_nothing_else_changes
 }
 
 #[test]
+fn a_removed_full_node_is_remembered_until_a_later_rotation_ends_or_an_admin_dismisses_it() {
+    let mut ledger = three().ledger;
+    ledger.level = ledger::level::LEVEL_2_1;
+    let others: Vec<NodeId> =
+        ledger.roster.keys().copied().filter(|node| ledger.placer != Some(*node)).collect();
+    let late = ledger.member_name(others[1]);
+    apply(&mut ledger, Command::Remove { node: others[0], proof: None });
+    assert_eq!(ledger.former_key_holders.len(), 1);
+    assert!(ledger.rotation.is_none());
+
+    switch(&mut ledger);
+    apply(&mut ledger, Command::Remove { node: others[1], proof: None });
+    assert_eq!(step(&mut ledger, RotationStep::End { new: id("new") }), "changed");
+    assert_eq!(Vec::from_iter(ledger.former_key_holders.keys()), [&late]);
+    assert_eq!(step(&mut ledger, RotationStep::Dismiss), "changed");
+    assert_eq!(step(&mut ledger, RotationStep::Dismiss), "same");
+}
+
+#[test]
 fn one_rotation_runs_at_a_time_and_the_next_remembers_who_has_missed_it() {
     let mut ledger = three().ledger;
     let start = |grace_ms| RotationStep::Start { old: id("new"), grace_ms };

@@ -149,8 +149,10 @@ fn a_node_that_has_lost_its_ledger_still_checks_workers() {
     let site_address = format!("\"{}\"", site.http().ip());
     wait_output(cell, &format!("cat {data}/services.json"), &["\"port\":8080", site_address.as_str()]);
 
+    wait_output(cell, "ip xfrm policy", &["action block"]);
     cell.kill_agent("h1").unwrap();
     cell.run_script("h1", &format!("truncate -s 8192 {data}/ledger.redb; nft flush ruleset"));
+    assert_nothing_arrives(worker, &db, db.http().ip());
     cell.start_agent("h1").unwrap();
     wait_output(cell, "nft list ruleset", &["tcp . 8080"]);
     assert_reaches(cell, worker, site.http(), "site");
@@ -249,13 +251,17 @@ fn a_worker_reaches_only_what_its_tasks_may_until_it_is_removed(cell: &Cell, of_
     let token = cell.covey("h1", &["token", "--role", "worker"]).unwrap();
     cell.start_and_join("h3", "h1", token.trim()).unwrap();
     cell.wait_alive("h1", &["h1", "h2", "h3"]);
+    cell.run("h1", &server_job(cell, "ledgerdb", "node.role!=worker", "publish = ['127.0.0.1:15433:80']"));
     run_as(cell, "bob", &[server_job(cell, "edge", "node.role=worker", "")]);
+    let local_port = std::net::SocketAddr::from(([127, 0, 0, 1], 15_433));
+    wait_connected(cell, cell.holder_pid("h1").unwrap(), local_port);
+    assert!(connect(cell.holder_pid("h3").unwrap(), local_port).is_err(), "a worker has opened a local port");
     let edge = task_of(cell, "bob/edge");
     assert_reaches(cell, edge.process(), of_bob.http(), "near");
 
     // Root on the worker removes the sender's checks. Without its agent, the worker never hears of its removal.
     cell.kill_agent("h3").unwrap();
-    cell.run_script("h3", "nft flush ruleset");
+    cell.run_script("h3", "nft flush ruleset; ip xfrm policy flush");
     let intruders = [edge.process(), cell.holder_pid("h3").unwrap()];
     in_parallel::<_, _, ()>(intruders, |from| assert_nothing_arrives(from, of_ann, of_ann.http().ip()));
     assert_reaches(cell, edge.process(), of_bob.http(), "near");

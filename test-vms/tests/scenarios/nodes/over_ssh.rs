@@ -138,4 +138,6 @@ fn a_setup_through_ssh_explains_its_obstacles_and_keeps_cells_apart() {
     assert_error(&client(&lab, "join root@10.77.0.3", 1)["items"][0], "another cell");
     assert_eq!(client(&lab, init, 0)["context"], "covey");
     assert_eq!(node_count(&lab), 1);
+    let tokens = client(&lab, "cell token ls", 0);
+    assert!(tokens["items"].as_array().unwrap().is_empty(), "{tokens}");
 }

@@ -288,8 +288,9 @@ impl Policy {
                 true => own.iter().flat_map(|task| task.sockets()).collect(),
                 // Every node forwards the published ports.
                 false => {
-                    let ports = service.published.iter().map(|published| published.target);
-                    ports
+                    let forwarded = service.published.iter().filter(|port| service.is_open_on_workers(port));
+                    forwarded
+                        .map(|published| published.target)
                         .flat_map(|port| own.iter().filter_map(move |task| task.socket_for(service, port)))
                         .collect()
                 }

@@ -274,6 +274,8 @@ fn without_tasks(wanted: &DesiredJob, is_awaited: bool) -> Service {
         ports,
         stack,
         published: job.map(|job| record.published(job)).unwrap_or_default(),
+        hides_local_ports: job
+            .is_some_and(|job| job.publish.iter().any(|port| port.is_local()) && !job.allows_workers()),
         domains: job.into_iter().flat_map(|job| &job.domain).map(|route| route.name.clone()).collect(),
         is_delegated: record.has_delegated_claims(),
         moved_ports: wanted.moved_ports.clone(),

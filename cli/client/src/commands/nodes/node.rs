@@ -57,13 +57,7 @@ pub(crate) async fn label(args: cell::Label, session: &Session) -> Result<(), Fa
 pub(crate) async fn remove(node: String, force: bool, session: &Session) -> Result<(), Failure> {
     let done = session.ask(calls::RemoveNode { node, leaves: false, force }).await?;
     session.out.print(&done, |done: &Removed| {
-        let advice = match (force, done.had_key) {
-            (_, true) => "\nIt has the key of the cell's authority. Replace that now: covey cell rotate",
-            (true, false) => {
-                "\nIf it has ever voted, it may have kept the authority's key. Then run: covey cell rotate"
-            }
-            (false, false) => "",
-        };
+        let advice = rotation_offer(done.had_key, done.rotation_locks_out.as_deref());
         let mut text = format!("removed {}; its certificate is revoked{advice}", printable(&done.name));
         if !done.volumes.is_empty() {
             text += &format!(
@@ -75,6 +69,22 @@ pub(crate) async fn remove(node: String, force: bool, session: &Session) -> Resu
         }
         text
     })
+}
+
+/// Returns the lines that follow the removal or demotion of a node. There are none for a worker.
+fn rotation_offer(has_key: bool, locks_out: Option<&str>) -> String {
+    let offer = match (has_key, locks_out) {
+        (true, _) => "\nIt has the key of the cell's authority. Replace that now: covey cell rotate",
+        (false, Some(_)) => {
+            "\nIt may have kept the key of the cell's authority. To replace that: covey cell rotate"
+        }
+        (false, None) => "",
+    };
+    let Some(locks_out) = locks_out.map(printable) else { return offer.to_owned() };
+    format!(
+        "{offer}\nUntil they get new tokens, a rotation locks out {locks_out}.\n\
+         If you still trust the machine: covey cell rotate --dismiss"
+    )
 }
 
 pub(crate) async fn role(node: String, change: WorkerChange, session: &Session) -> Result<(), Failure> {
@@ -90,8 +100,8 @@ pub(crate) async fn role(node: String, change: WorkerChange, session: &Session) 
             (WorkerChange::Promote, false) => format!("{name} is already a full node"),
             (WorkerChange::Demote, false) => format!("{name} is already a worker"),
             (WorkerChange::Demote, true) => format!(
-                "{name} is a worker now, and deletes what it had as a full node\n\
-                 if it may have kept the cell's authority, replace that: covey cell rotate"
+                "{name} is a worker now, and deletes what it had as a full node{}",
+                rotation_offer(false, done.rotation_locks_out.as_deref())
             ),
         }
     })

@@ -231,6 +231,9 @@ fn a_worker_reaches_published_ports_and_what_its_tasks_may_reach() {
     assert_eq!(open(service(&[(3, 30)])), [probe, at(1, 10, ALL_PORTS)]);
     let published = vec!["8080:5432".parse().unwrap()];
     assert_eq!(open(Service { published, ..service(&[]) }), [probe, at(1, 10, PG)]);
+    let local = Service { published: vec!["127.0.0.1:8080:5432".parse().unwrap()], ..service(&[]) };
+    assert_eq!(open(local.clone()), [probe, at(1, 10, PG)]);
+    assert_eq!(open(Service { hides_local_ports: true, ..local }), [probe]);
 }
 
 #[test]

@@ -10,8 +10,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
+    OwnTokens,
     host::{self, Host, NewNode},
     software::Installable,
+    until_interrupted,
 };
 use crate::{
     args::{cell::parse_context_name, nodes::install::Init, values::destination::Destination},
@@ -33,8 +35,11 @@ struct WithToken {
 }
 
 impl WithToken {
-    fn parse(&self) -> Result<Token, Failure> {
-        self.token.parse::<Token>().map_err(document::invalid)
+    /// Parses the token, and adds it to those that end with the command.
+    fn parse(&self, tokens: &mut OwnTokens) -> Result<Token, Failure> {
+        let token = self.token.parse::<Token>().map_err(document::invalid)?;
+        tokens.add(&Token::hash(token.secret()));
+        Ok(token)
     }
 }
 
@@ -52,7 +57,26 @@ pub(crate) async fn init(
     let store = ContextStore::open()?;
     store.check_writable()?;
 
-    let host = Host::prepare(to, file.as_ref()).await?;
+    let host = until_interrupted(Host::prepare(to, file.as_ref())).await?;
+    let mut tokens = OwnTokens::default();
+    let result = until_interrupted(create_cell(&host, args, chosen, &store, &mut tokens, out)).await;
+    let revoke = async |id: String| {
+        let command = ["cell", "token", "rm", id.as_str(), "--socket", SOCKET].map(String::from);
+        host.covey::<Value>(&command, None).await
+    };
+    tokens.end(revoke).await;
+    result
+}
+
+async fn create_cell(
+    host: &Host,
+    args: &Init,
+    chosen: Option<&str>,
+    store: &ContextStore,
+    tokens: &mut OwnTokens,
+    out: &Output,
+) -> Result<(), Failure> {
+    let to = &host.ssh.to;
     let mut command = vec!["init".to_owned()];
     command.extend(args.cell.iter().map(|cell| format!("--cell={cell}")));
     command.extend(host::options(&host.with_public_address(&args.machine)));
@@ -60,12 +84,12 @@ pub(crate) async fn init(
     let created: Value = host.covey(&command, None).await?;
     let node: NewNode = document::parse(&created)?;
     let for_nodes: WithToken = document::parse(&created)?;
-    let cell = for_nodes.parse()?.cell;
+    let cell = for_nodes.parse(tokens)?.cell;
 
     let user = args.user.clone().unwrap_or_else(local_user);
-    let name = context_name(&store, chosen, &node.cell, &cell, &user)?;
-    if !is_logged_in(&store, &name).await {
-        store.save(&name, &log_in(&host, node.addr, &user).await?)?;
+    let name = context_name(store, chosen, &node.cell, &cell, &user)?;
+    if !is_logged_in(store, &name).await {
+        store.save(&name, &log_in(host, node.addr, &user, tokens).await?)?;
     }
     store.select(&name)?;
 
@@ -131,11 +155,16 @@ async fn is_logged_in(store: &ContextStore, name: &str) -> bool {
     session.ask(calls::ListTokens {}).await.is_ok()
 }
 
-async fn log_in(host: &Host, advertised: SocketAddr, user: &str) -> Result<Context, Failure> {
+async fn log_in(
+    host: &Host,
+    advertised: SocketAddr,
+    user: &str,
+    tokens: &mut OwnTokens,
+) -> Result<Context, Failure> {
     // Naming the socket overrides any context that root has selected on the machine.
     let command = ["cell", "token", "--role=admin", "--ttl=10m", "--name", user, "--socket", SOCKET];
     let created: WithToken = host.covey(&command.map(String::from), None).await?;
-    let token = created.parse()?;
+    let token = created.parse(tokens)?;
 
     let port = advertised.port();
     let dialled = host.dialled.map(|dialled| SocketAddr::new(dialled.ip(), port));

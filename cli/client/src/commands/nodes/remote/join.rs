@@ -8,9 +8,11 @@ use model::error::ErrorCode;
 use serde_json::json;
 
 use super::{
+    OwnTokens,
     facts::is_public,
     host::{self, Host, NewNode},
     software::Installable,
+    until_interrupted,
 };
 use crate::{
     args::{
@@ -23,14 +25,22 @@ use crate::{
     session::Session,
 };
 
-/// Each machine gets a token of its own, which soon expires if it is not used.
+/// Each machine gets a token of its own, which soon expires even if the command cannot revoke it.
 const TOKEN_TTL_MS: u64 = 600_000;
 /// The most nodes that a new machine tries.
 const MAX_CONTACTS: usize = 8;
 
+/// Adds the machines, and then revokes their tokens, whatever the outcome.
+pub(crate) async fn join(args: &Join, session: &Session) -> Result<(), Failure> {
+    let mut tokens = OwnTokens::default();
+    let result = until_interrupted(add_all(args, &mut tokens, session)).await;
+    tokens.end(async |id| session.ask(calls::RemoveToken { id }).await).await;
+    result
+}
+
 /// Sets up one machine after the other, because ssh and sudo may ask questions on the terminal. A failure does not
 /// affect the remaining machines.
-pub(crate) async fn join(args: &Join, session: &Session) -> Result<(), Failure> {
+async fn add_all(args: &Join, tokens: &mut OwnTokens, session: &Session) -> Result<(), Failure> {
     args.check_for_ssh().map_err(|why| Failure::Arguments(why.to_owned()))?;
     let file = args.install.as_deref().map(Installable::open).transpose()?;
     // Only admins may make this call, so nothing is installed for a user who could not finish.
@@ -42,7 +52,7 @@ pub(crate) async fn join(args: &Join, session: &Session) -> Result<(), Failure> 
     let mut failed = Vec::new();
     let mut tolerance = None;
     for to in args.destinations() {
-        let mut item = match add(to, &args.machine, file.as_ref(), &contacts, session).await {
+        let mut item = match add(to, &args.machine, file.as_ref(), &contacts, tokens, session).await {
             Ok(mut node) => {
                 out.print_unless_json(&printable(&node.describe(to)))?;
                 tolerance = node.tolerance.take();
@@ -94,6 +104,7 @@ async fn add(
     machine: &Machine,
     file: Option<&Installable>,
     contacts: &[SocketAddr],
+    tokens: &mut OwnTokens,
     session: &Session,
 ) -> Result<NewNode, Failure> {
     let host = Host::prepare(to, file).await?;
@@ -105,8 +116,10 @@ async fn add(
     command.extend(host::options(&machine));
 
     host.ssh.report("joining the cell");
-    let call =
-        |hash| calls::CreateToken { hash, role: Role::Node, name: None, uses: 1, ttl_ms: TOKEN_TTL_MS };
+    let call = |hash: String| {
+        tokens.add(&hash);
+        calls::CreateToken { hash, role: Role::Node, name: None, uses: 1, ttl_ms: TOKEN_TTL_MS }
+    };
     let (token, _) = token::create(call, session).await?;
     host.covey(&command, Some(&token)).await
 }
