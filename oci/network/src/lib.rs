@@ -59,7 +59,7 @@ pub use crate::{
         monitor::Monitor,
         rules::BACKGROUND_DSCPS,
         table::{
-            admission::{Admission, ConnectionLimits},
+            admission::{Admission, ConnectionLimits, Diversion},
             shares::{Dropped, QUERIES_PER_SECOND, TrafficShare},
         },
     },

@@ -14,6 +14,8 @@ use wire::diagnosis::ProxyOverload;
 
 /// How long an overload is reported after the last refusal.
 const OVERLOAD_LIFETIME: Duration = Duration::from_secs(300);
+/// How long after the last refusal the node still closes idle connections.
+const FULL_LIFETIME: Duration = Duration::from_secs(10);
 const MAX_SUSPENSION: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -73,6 +75,11 @@ impl History {
             self.suspended_at = None;
         }
         suspends
+    }
+
+    /// Whether a connection has just been refused for lack of room.
+    pub(crate) fn is_full(&self, now: Instant) -> bool {
+        self.full_at.is_some_and(|at| now < at + FULL_LIFETIME)
     }
 
     /// Forgets the refusals of single clients when the load balancers change, because those have no share.

@@ -14,14 +14,15 @@ use std::{
 use agent_core::{
     event::StartRun,
     network::domains::proxy::{
-        self,
-        budget::{Budget, TRUSTED_PROXIES_VARIABLE},
+        self, HTTP1_PORT,
+        budget::{Budget, SMALL_CLIENT_CONNECTIONS, TRUSTED_PROXIES_VARIABLE},
+        shedding::{Connection, idle_victims},
     },
 };
 use host::{clock, sync::locked, ticks::tick};
-use model::{network::IpNet, resources::MEMORY};
+use model::resources::MEMORY;
 use oci::bundle::{Bundle, BundleConfig, bundles_in};
-use oci_network::ConnectionLimits;
+use oci_network::{ConnectionLimits, Diversion};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
@@ -29,17 +30,20 @@ use super::Containers;
 use crate::{
     network::{
         proxy_load::History,
-        socket_table::{self, CLOSE_WAIT, ESTABLISHED},
+        socket_table::{self, CLOSE_WAIT, ESTABLISHED, LISTENING},
     },
     storage::read_json,
 };
 
 const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
 const MEMORY_CHECKS_PER_REVIEW: u32 = 8;
-const PORTS: [u16; 2] = [80, 443];
+const HTTPS_PORT: u16 = 443;
+const PUBLIC_PORTS: [u16; 2] = [80, HTTPS_PORT];
+const PORTS: [u16; 3] = [80, HTTPS_PORT, HTTP1_PORT];
 /// The file in the proxy's bundle that holds [`Stored`].
 const FILE: &str = "budget.json";
 const WARNING: &str = "the proxy's connections are not limited";
+const IDLE_WARNING: &str = "cannot close idle connections of the full proxy";
 const SHED_WARNING: &str = "cannot close connections to free the proxy's memory";
 
 #[derive(Serialize, Deserialize)]
@@ -51,7 +55,7 @@ struct Stored {
 /// What the checks of the proxy's memory need.
 struct ProxyRun {
     config: BundleConfig,
-    trusted: Vec<IpNet>,
+    budget: Budget,
 }
 
 impl Containers {
@@ -87,6 +91,13 @@ impl Containers {
     async fn watch_proxy_memory(self: Arc<Self>) {
         let containers = self.clone();
         let found = spawn_blocking(move || containers.proxy_run()).await.ok().flatten().map(Arc::new);
+        let is_full = locked(&self.network.proxy.history).is_full(Instant::now());
+        if is_full
+            && let Some(run) = found.clone()
+            && let Ok(result) = spawn_blocking(move || close_idle_connections(&run)).await
+        {
+            self.files.journal.warn_while(IDLE_WARNING, result.err());
+        }
         for _ in 0..MEMORY_CHECKS_PER_REVIEW {
             tick(MEMORY_INTERVAL).await;
             let Some(run) = found.clone() else { continue };
@@ -108,13 +119,13 @@ impl Containers {
         for pid in run.config.cgroup.processes() {
             // Two passes, because holding all sockets at once could use up the agent's descriptors.
             let mut peers = Vec::new();
-            sockets::visit_connections(pid, &PORTS, |peer, _| peers.push(peer))?;
-            let victims = shed.victims(&peers, &run.trusted);
+            sockets::visit_connections(pid, &PORTS, |peer, _| peers.push(peer.ip()))?;
+            let victims = shed.victims(&peers, &run.budget.trusted);
             if victims.is_empty() {
                 continue;
             }
             sockets::visit_connections(pid, &PORTS, |peer, socket| {
-                if victims.contains(&peer) {
+                if victims.contains(&peer.ip()) {
                     match sockets::reset(socket) {
                         Ok(()) => locked(history).shed_at = Some(Instant::now()),
                         Err(error) => result = Err(error),
@@ -126,8 +137,9 @@ impl Containers {
     }
 
     fn proxy_run(&self) -> Option<ProxyRun> {
-        let config = self.proxy_bundle()?.config().ok()?;
-        Some(ProxyRun { config, trusted: self.proxy_limits()?.trusted })
+        let bundle = self.proxy_bundle()?;
+        let Stored { budget, .. } = read_json(&bundle.dir().join(FILE))?;
+        Some(ProxyRun { config: bundle.config().ok()?, budget })
     }
 
     /// Returns the bundle of the proxy's latest run.
@@ -163,8 +175,13 @@ impl Containers {
     /// Reads the limits of the proxy's latest run.
     fn proxy_limits(&self) -> Option<ConnectionLimits> {
         let Stored { budget, health_port } = read_json(&self.proxy_bundle()?.dir().join(FILE))?;
+        let diversion =
+            Diversion { from_port: HTTPS_PORT, to_port: HTTP1_PORT, after: budget.http2_per_client() };
         Some(ConnectionLimits {
-            ports: PORTS.to_vec(),
+            ports: PUBLIC_PORTS.to_vec(),
+            reserve: budget.reserve(),
+            reserve_per_client: SMALL_CLIENT_CONNECTIONS,
+            diversion: (!lacks_http1_port()).then_some(diversion),
             health_port,
             total: budget.total,
             per_client: budget.per_client,
@@ -172,6 +189,34 @@ impl Containers {
             trusted: budget.trusted,
         })
     }
+}
+
+/// Makes room in a full proxy.
+fn close_idle_connections(run: &ProxyRun) -> io::Result<()> {
+    let mut result = Ok(());
+    for pid in run.config.cgroup.processes() {
+        let mut connections = Vec::new();
+        sockets::visit_connections(pid, &PORTS, |peer, socket| {
+            connections.push(Connection { peer, silent_ms: sockets::silent_ms(socket).unwrap_or(0) });
+        })?;
+        let victims = idle_victims(connections, &run.budget);
+        sockets::visit_connections(pid, &PORTS, |peer, socket| {
+            if victims.contains(&peer)
+                && let Err(error) = sockets::reset(socket)
+            {
+                result = Err(error);
+            }
+        })?;
+    }
+    result
+}
+
+/// Whether the proxy runs with the configuration of an older placer, which has no listener on [`HTTP1_PORT`].
+fn lacks_http1_port() -> bool {
+    let listeners = |path: &str| socket_table::read(path).take_while(|socket| socket.state == LISTENING);
+    let ports: Vec<u16> =
+        listeners("/proc/net/tcp").chain(listeners("/proc/net/tcp6")).map(|socket| socket.port).collect();
+    PUBLIC_PORTS.iter().all(|port| ports.contains(port)) && !ports.contains(&HTTP1_PORT)
 }
 
 /// Counts the connections to the proxy that have completed their handshake, and that the proxy has not closed.

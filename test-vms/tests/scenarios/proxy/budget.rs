@@ -223,7 +223,8 @@ fn an_open_connection_loses_no_request_while_others_send_slow_headers_and_hoard_
         // Many clients behind the balancer take the rest.
         let of_balancer = site.on("h3", || site.hold_websockets());
         assert!(of_balancer.len() > PER_CLIENT, "{}", of_balancer.len());
-        assert!(of_stranger.len() + of_balancer.len() <= TOTAL, "{}", of_balancer.len());
+        // The full proxy closes the stranger's idle connections, and the balancer may get their room.
+        assert!(of_balancer.len() <= TOTAL, "{}", of_balancer.len());
         site.wait_reported("overloaded");
     });
     site.wait_served();
@@ -232,7 +233,7 @@ fn an_open_connection_loses_no_request_while_others_send_slow_headers_and_hoard_
 
 #[test]
 #[ignore = "slow: run by make long"]
-fn clients_that_fill_the_memory_with_streams_or_tiny_headers_are_disconnected_and_others_are_not() {
+fn clients_that_send_stalled_streams_or_tiny_headers_are_disconnected_and_others_are_not() {
     raise_file_limit();
     let site = Site::start("proxy-memory");
     let before = site.proxy();
@@ -242,7 +243,6 @@ fn clients_that_fill_the_memory_with_streams_or_tiny_headers_are_disconnected_an
         let attack =
             site.cell.exec("h1", "python3").unwrap().args(["-c", script, &proxy, NAME]).output().unwrap();
         assert!(attack.status.success(), "{attack:?}");
-        site.wait_reported("almost run out of memory");
 
         let held = ["h1", PUBLIC].map(|host| site.on(host, || site.hold_tiny_headers()));
         for mut stream in held.into_iter().flatten() {
@@ -253,6 +253,16 @@ fn clients_that_fill_the_memory_with_streams_or_tiny_headers_are_disconnected_an
     });
     site.wait_served();
     assert_eq!(site.proxy(), before);
+}
+
+#[test]
+#[ignore = "slow: run by make long"]
+fn strangers_neither_kill_nor_starve_the_proxy_and_it_holds_5000_websockets() {
+    test_vms::programs::domains::caddy_image().unwrap();
+    let mut run = std::process::Command::new("python3");
+    run.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/attacks/proxy.py"));
+    run.arg(test_vms::binary::covey().unwrap()).env("COVEY_LAB", env!("CARGO_BIN_EXE_covey-lab"));
+    assert!(run.status().unwrap().success());
 }
 
 #[test]

@@ -31,6 +31,10 @@ pub const MAX_CONFIGURATION_BYTES: usize = 32 << 20;
 /// of the node can listen there to learn the password.
 pub(super) const CERTIFICATE_PORT: u16 = 1019;
 
+/// The port to which a node diverts a client's further connections to port 443. It lacks HTTP/2. It is privileged,
+/// and below the ports that NFS clients use.
+pub const HTTP1_PORT: u16 = 442;
+
 /// The names of the servers that have the jobs' routes.
 const PUBLIC_SERVERS: [&str; 2] = ["http", "https"];
 
@@ -77,7 +81,19 @@ pub fn configuration<E>(
     });
     upstream::configure(&mut configuration, &domains.routes, stream_close_delay(domains));
     logging::configure(&mut configuration);
+    let servers = &mut configuration["apps"]["http"]["servers"];
+    servers["https-http1"] = without_http2(servers["https"].clone());
     Ok(configuration)
+}
+
+/// Turns a copy of the HTTPS server into the one for [`HTTP1_PORT`]. Caddy cannot choose the protocols by port.
+fn without_http2(mut server: Value) -> Value {
+    server["listen"] = json!([format!(":{HTTP1_PORT}")]);
+    server["protocols"] = json!(["h1"]);
+    for policy in server["tls_connection_policies"].as_array_mut().into_iter().flatten() {
+        policy["alpn"] = json!(["http/1.1"]);
+    }
+    server
 }
 
 /// Returns a handler that answers every request itself. Caddy expands placeholders in `body`.

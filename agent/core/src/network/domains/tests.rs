@@ -308,6 +308,20 @@ fn more_memory_gives_the_proxy_more_connections_and_a_larger_heap() {
 }
 
 #[test]
+fn a_client_has_few_connections_with_http2_and_the_same_routes_on_the_others() {
+    let allowed =
+        [64, 512, 2048].map(|mib: u64| proxy::budget::Budget::new(mib << 20, "").http2_per_client());
+    assert_eq!(allowed, [1, 5, 30]);
+
+    let mut domains = with(vec![route("web", "a.org")]);
+    run(&mut domains, START, MINUTE, true);
+    let built = configuration(&domains);
+    let servers = &built["apps"]["http"]["servers"];
+    assert_eq!(servers["https-http1"]["routes"], servers["https"]["routes"]);
+    assert_eq!(servers["https-http1"]["protocols"].to_string(), r#"["h1"]"#);
+}
+
+#[test]
 fn trusted_proxies_get_the_secure_routes_on_port_80() {
     let mut domains = with(vec![route("web", "a.org")]);
     run(&mut domains, START, MINUTE, true);

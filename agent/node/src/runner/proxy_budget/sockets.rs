@@ -3,7 +3,7 @@
 
 use std::{
     fs, io,
-    net::{IpAddr, TcpStream},
+    net::{SocketAddr, TcpStream},
     os::fd::AsRawFd as _,
 };
 
@@ -17,7 +17,7 @@ use sys::{
 pub(super) fn visit_connections(
     pid: i32,
     ports: &[u16],
-    mut visit: impl FnMut(IpAddr, &TcpStream),
+    mut visit: impl FnMut(SocketAddr, &TcpStream),
 ) -> io::Result<()> {
     let Some(process) = tolerate(libc::ESRCH, pidfd::open(pid))? else { return Ok(()) };
     let Some(entries) = tolerate(libc::ENOENT, fs::read_dir(format!("/proc/{pid}/fd")))? else {
@@ -34,10 +34,23 @@ pub(super) fn visit_connections(
         if socket.local_addr().is_ok_and(|local| ports.contains(&local.port()))
             && let Ok(peer) = socket.peer_addr()
         {
-            visit(peer.ip().to_canonical(), &socket);
+            visit(SocketAddr::new(peer.ip().to_canonical(), peer.port()), &socket);
         }
     }
     Ok(())
+}
+
+/// Returns the time since a connection last carried data in either direction.
+pub(super) fn silent_ms(socket: &TcpStream) -> io::Result<u32> {
+    // SAFETY: the structure consists of integers.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;
+    let buffer = (&raw mut info).cast();
+    // SAFETY: the buffer is valid for `length` bytes.
+    done(unsafe {
+        libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, buffer, &raw mut length)
+    })?;
+    Ok(info.tcpi_last_data_recv.min(info.tcpi_last_data_sent))
 }
 
 /// Resets a connection. Unlike `shutdown`, this also discards the requests that the process has not read yet.

@@ -19,8 +19,9 @@ use super::{
     delete_rules, delete_table,
 };
 use crate::nftables::expressions::{
-    Rule, SYN, accept, client_has_more_than, comes_from, count, joined, jump_to, linked,
-    more_connections_than, protocol, reset, tcp_flag, to_port, unanswered,
+    DESTINATION_PORT, Rule, SOURCE_PORT, SYN, accept, client_has_more_than, comes_from, connection_has_mark,
+    count, from_port, joined, jump_to, linked, mark_connection, more_connections_than, overwrite_port,
+    protocol, reset, tcp_flag, to_port, unanswered,
 };
 
 const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::Inet;
@@ -31,6 +32,14 @@ const TOTAL: &str = "total";
 /// This chain has a rule only while the total limit is suspended.
 const SUSPENSION: &str = "suspension";
 const PROBES: &str = "probes";
+/// The connections that arrive while only the reserve is left.
+const CROWDED: &str = "crowded";
+const DIVERT: &str = "divert";
+const DIVERT_CLIENTS: &str = "divert_clients";
+const DIVERT_REPLIES: &str = "divert_replies";
+/// Before connection tracking.
+const REPLY_PRIORITY: i32 = -450;
+const DIVERTED_MARK: u32 = 0x0443_0000;
 /// How many connections the health port accepts from other machines and from containers.
 const MAX_FOREIGN_PROBES: u32 = 8;
 
@@ -43,10 +52,10 @@ struct ClientSet {
 }
 
 const CLIENT_SETS: [ClientSet; 2] = [
-    ClientSet { name: "ipv4_clients", key_type: 7, mask: &[255; 4] },
+    ClientSet { name: "ipv4", key_type: 7, mask: &[255; 4] },
     // One customer often has a whole /48.
     ClientSet {
-        name: "ipv6_clients",
+        name: "ipv6",
         key_type: 8,
         mask: &[255, 255, 255, 255, 255, 255, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
     },
@@ -60,10 +69,25 @@ pub struct ConnectionLimits {
     pub health_port: Option<u16>,
     pub total: u32,
     pub per_client: u32,
+    /// The last part of `total`, of which each client gets only `reserve_per_client`.
+    pub reserve: u32,
+    pub reserve_per_client: u32,
+    pub diversion: Option<Diversion>,
     /// For all containers of this node together.
     pub containers: u32,
     /// Clients to which only the total applies.
     pub trusted: Vec<IpNet>,
+}
+
+/// Gives a client's further connections to another listener. The port changes after all firewalls and changes back
+/// before them, so that neither they nor connection tracking see the other port.
+#[derive(Debug, Clone, Copy, Hash)]
+pub struct Diversion {
+    pub from_port: u16,
+    /// Nobody can connect to this port directly.
+    pub to_port: u16,
+    /// How many connections of a client are not diverted.
+    pub after: u32,
 }
 
 impl ConnectionLimits {
@@ -85,22 +109,29 @@ pub struct Admission {
     pub is_total_suspended: bool,
 }
 
+fn connects_to(port: u16) -> Rule {
+    joined([tcp_flag(SYN), to_port(port, Operator::Equal), unanswered()])
+}
+
 struct Writer {
     table: String,
     batch: Batch,
 }
 
 impl Writer {
-    fn set(&mut self, set: &ClientSet) {
+    /// Creates a set for `chain`, and returns a match for the clients of which it has counted more than `limit`.
+    fn client_above(&mut self, chain: &str, set: &ClientSet, limit: u32) -> Rule {
+        let name = format!("{}_{chain}", set.name);
         let attributes = vec![
             SetAttribute::Table(self.table.clone()),
-            SetAttribute::Name(set.name.into()),
-            SetAttribute::Id(set.key_type),
+            SetAttribute::Name(name.clone()),
+            SetAttribute::Id(self.batch.len() as u32),
             SetAttribute::KeyType(set.key_type),
             SetAttribute::KeyLen(set.mask.len() as u32),
             SetAttribute::Flags(SetFlags::Eval),
         ];
         self.batch.push((NLM_F_CREATE, NfTablesMessage::NewSet(SetMessage { attributes })));
+        client_has_more_than(limit, &name, set.mask)
     }
 
     fn rule<const N: usize>(&mut self, chain: &str, parts: [Rule; N]) {
@@ -115,10 +146,9 @@ impl Writer {
         let base = limits.base_chain();
         let hook = BaseChain { kind: "filter", hook: InetHookNumber::LocalIn, priority: PRIORITY };
         self.batch.push(create_chain(&self.table, &base, Some(hook)));
-        for chain in [CLIENTS, TOTAL, SUSPENSION, PROBES] {
+        for chain in [CLIENTS, TOTAL, SUSPENSION, PROBES, CROWDED] {
             self.batch.push(create_chain(&self.table, chain, None));
         }
-        let connects_to = |port: u16| joined([tcp_flag(SYN), to_port(port, Operator::Equal), unanswered()]);
         for &port in &limits.ports {
             self.rule(&base, [connects_to(port), jump_to(CLIENTS)]);
         }
@@ -130,10 +160,13 @@ impl Writer {
 
         for &network in &limits.trusted {
             self.rule(CLIENTS, [comes_from(network), jump_to(TOTAL)]);
+            self.rule(CROWDED, [comes_from(network), accept()]);
         }
         for set in &CLIENT_SETS {
-            self.set(set);
-            self.refuse(CLIENTS, client_has_more_than(limits.per_client, set.name, set.mask));
+            for (chain, limit) in [(CLIENTS, limits.per_client), (CROWDED, limits.reserve_per_client)] {
+                let excess = self.client_above(chain, set, limit);
+                self.refuse(chain, excess);
+            }
         }
         let is_container = linked(MetaKey::Iifname, links, Operator::Equal);
         self.refuse(CLIENTS, joined([is_container, more_connections_than(limits.containers)]));
@@ -141,7 +174,38 @@ impl Writer {
 
         self.rule(TOTAL, [jump_to(SUSPENSION)]);
         self.refuse(TOTAL, more_connections_than(limits.total));
+        let unreserved = limits.total.saturating_sub(limits.reserve);
+        self.rule(TOTAL, [more_connections_than(unreserved), jump_to(CROWDED)]);
         self.rule(TOTAL, [accept()]);
+        if let Some(diversion) = limits.diversion {
+            self.divert(diversion, &limits.trusted);
+        }
+    }
+
+    fn divert(&mut self, diversion: Diversion, trusted: &[IpNet]) {
+        let input = BaseChain { kind: "filter", hook: InetHookNumber::LocalIn, priority: 10 * PRIORITY };
+        let output = BaseChain { kind: "filter", hook: InetHookNumber::LocalOut, priority: REPLY_PRIORITY };
+        self.batch.push(create_chain(&self.table, DIVERT, Some(input)));
+        self.batch.push(create_chain(&self.table, DIVERT_REPLIES, Some(output)));
+        self.batch.push(create_chain(&self.table, DIVERT_CLIENTS, None));
+        for &network in trusted {
+            self.rule(DIVERT_CLIENTS, [comes_from(network), accept()]);
+        }
+        for set in &CLIENT_SETS {
+            let excess = self.client_above(DIVERT_CLIENTS, set, diversion.after);
+            self.rule(DIVERT_CLIENTS, [excess, mark_connection(DIVERTED_MARK)]);
+        }
+        let tcp = libc::IPPROTO_TCP;
+        self.refuse(DIVERT, connects_to(diversion.to_port));
+        self.rule(DIVERT, [connects_to(diversion.from_port), jump_to(DIVERT_CLIENTS)]);
+        let is_diverted =
+            joined([to_port(diversion.from_port, Operator::Equal), connection_has_mark(DIVERTED_MARK)]);
+        self.rule(
+            DIVERT,
+            [protocol(tcp), is_diverted, overwrite_port(DESTINATION_PORT, tcp, diversion.to_port)],
+        );
+        let restore = overwrite_port(SOURCE_PORT, tcp, diversion.from_port);
+        self.rule(DIVERT_REPLIES, [protocol(tcp), from_port(diversion.to_port), restore]);
     }
 }
 
@@ -164,7 +228,7 @@ impl Table {
         if chains.contains_key(&limits.base_chain()) {
             return Ok(Admission {
                 over_share: chains.get(CLIENTS).copied().unwrap_or(0),
-                over_total: chains.get(TOTAL).copied().unwrap_or(0),
+                over_total: [TOTAL, CROWDED].into_iter().filter_map(|chain| chains.get(chain)).sum(),
                 is_total_suspended: chains.contains_key(SUSPENSION),
             });
         }

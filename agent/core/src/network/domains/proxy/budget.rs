@@ -16,6 +16,12 @@ const MAX_CONNECTIONS: u64 = 100_000;
 /// A client may have one part in this many of the connections. Thousands of tiny headers triple the size of a
 /// connection, and the memory must suffice for a client that sends them.
 const CLIENT_PARTS: u32 = 4;
+/// One part in this many of the connections is kept for small clients.
+const RESERVE_PARTS: u32 = 8;
+/// A client with this many connections gets them from the reserve, and keeps them when the proxy is full.
+pub const SMALL_CLIENT_CONNECTIONS: u32 = 16;
+/// Caddy accepts 250 requests on each HTTP/2 connection, and each may cost as much as a connection.
+const HTTP2_STREAMS: u32 = 250;
 /// The rest of the memory is for Caddy's code, the sockets and the reload command. Garbage alone must not reach
 /// the usage at which the node closes connections.
 const HEAP_PERCENT: u64 = 70;
@@ -42,6 +48,17 @@ impl Budget {
             local_tasks: total / 2,
             trusted: trusted.split(',').filter_map(|network| network.parse().ok()).collect(),
         }
+    }
+
+    /// How many of the connections are kept for small clients.
+    pub fn reserve(&self) -> u32 {
+        self.total / RESERVE_PARTS
+    }
+
+    /// How many connections of a client are offered HTTP/2. Their requests fit into the memory even if all arrive at
+    /// once, which is too fast for any reaction.
+    pub fn http2_per_client(&self) -> u32 {
+        ((self.total - 2 * self.reserve()) / HTTP2_STREAMS).max(1)
     }
 }
 

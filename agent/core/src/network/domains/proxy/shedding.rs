@@ -1,17 +1,21 @@
-//! Chooses the clients that lose their connections when the proxy is about to run out of memory.
+//! Chooses the clients that lose their connections when the proxy is full, or about to run out of memory.
 //!
 //! Caddy cannot limit what one connection costs: it can hold 250 requests, thousands of headers, or a whole old
 //! configuration. Caddy does not report that cost either, so clients are ranked by their number of connections.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv6Addr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
 };
 
 use model::network::IpNet;
 
+use super::budget::{Budget, SMALL_CLIENT_CONNECTIONS};
+
 /// Above its heap limit, Go collects garbage all the time. The proxy must not stay that slow.
 const MAX_PRESSURE_MS: u64 = 60_000;
+/// A connection is idle if it has carried no data for this long.
+const MIN_IDLE_MS: u32 = 2_000;
 const IPV6_CLIENT_MASK: u128 = u128::MAX << (128 - 48);
 
 /// Whose connections to close.
@@ -64,6 +68,44 @@ impl Shed {
     }
 }
 
+/// A connection to the proxy.
+#[derive(Debug, Clone, Copy)]
+pub struct Connection {
+    /// The client's canonical address.
+    pub peer: SocketAddr,
+    /// The time since the last data in either direction.
+    pub silent_ms: u32,
+}
+
+#[derive(Default)]
+struct Client {
+    open: u32,
+    /// The connection that has been silent for longest comes last.
+    idle: Vec<SocketAddr>,
+}
+
+/// Returns the idle connections that a full proxy closes to free twice its reserve. Each is taken from the client that
+/// is then the largest. Small clients and trusted proxies lose none.
+pub fn idle_victims(mut connections: Vec<Connection>, budget: &Budget) -> BTreeSet<SocketAddr> {
+    let excess = connections.len().saturating_sub((budget.total - 2 * budget.reserve()) as usize);
+    connections.retain(|it| !budget.trusted.iter().any(|network| network.contains(&it.peer.ip())));
+    connections.sort_by_key(|it| it.silent_ms);
+    let mut clients: BTreeMap<IpAddr, Client> = BTreeMap::new();
+    for connection in connections {
+        let client = clients.entry(client_of(connection.peer.ip())).or_default();
+        client.open += 1;
+        client.idle.extend((connection.silent_ms >= MIN_IDLE_MS).then_some(connection.peer));
+    }
+    // Pairs each idle connection with the size that its client has when its turn comes.
+    let mut candidates: Vec<(u32, SocketAddr)> = Vec::new();
+    for client in clients.into_values() {
+        let sizes = (SMALL_CLIENT_CONNECTIONS..client.open).rev();
+        candidates.extend(sizes.zip(client.idle.into_iter().rev()));
+    }
+    candidates.sort_unstable();
+    candidates.into_iter().rev().take(excess).map(|(_, peer)| peer).collect()
+}
+
 fn client_of(peer: IpAddr) -> IpAddr {
     match peer {
         IpAddr::V4(_) => peer,
@@ -85,6 +127,20 @@ mod tests {
         assert_eq!(pressure.observe(80, 100, 60_000), Some(Shed::ClientsAbove(16)));
         assert_eq!(pressure.observe(80, 100, 120_000), Some(Shed::Everyone));
         assert_eq!(pressure.observe(80, 100, 120_001), Some(Shed::ClientsAbove(16)));
+    }
+
+    #[test]
+    fn the_largest_client_loses_its_idle_connections_first() {
+        let budget = Budget { total: 160, ..Budget::new(0, "10.0.0.9") };
+        let of = |host: u8, ports: std::ops::Range<u16>, silent_ms: u32| {
+            ports.map(move |port| Connection { peer: SocketAddr::from(([10, 0, 0, host], port)), silent_ms })
+        };
+        let largest = of(1, 0..30, 5_000).chain(of(1, 30..40, 0));
+        let others = of(2, 0..30, 9_000).chain(of(3, 0..10, 9_000)).chain(of(9, 0..50, 9_000));
+        let victims = idle_victims(largest.chain(others).collect(), &budget);
+        assert_eq!(victims, of(1, 20..30, 0).map(|it| it.peer).collect::<BTreeSet<_>>());
+        let small_clients = (10..30).flat_map(|host| of(host, 0..16, 9_000));
+        assert!(idle_victims(small_clients.collect(), &budget).is_empty());
     }
 
     #[test]
