@@ -232,6 +232,7 @@ def start_site(cell, myself):
     certificate(cell, "fullchain.pem", f"DNS:{NAME}", 90)
     cell.sh("cat fullchain.pem key.pem | covey secret set pem")
     cell.run(JOB.replace("BACKEND", address(cell, "h2")))
+    answers(cell, f"https://{NAME}/")
 
 
 def proxy_pids(cell):
