@@ -247,6 +247,7 @@ fn servers(inputs: &Inputs<'_>, served: &Served) -> Value {
     secure.extend_from_slice(&served.https);
     let mut https = server(":443", &secure, &trusted);
     https["tls_connection_policies"] = served.connection_policies.clone();
+    https["protocols"] = json!(["h1", "h2"]);
     https["strict_sni_host"] = true.into();
     let mut servers = json!({
         "https": https,
@@ -263,7 +264,8 @@ fn server(listen: &str, routes: &[Value], trusted: &[String]) -> Value {
     let mut server = json!({
         "listen": [listen],
         "routes": routes,
-        "protocols": ["h1", "h2"],
+        // With "h2", Caddy also speaks HTTP/2 without TLS, where nothing limits a client's streams.
+        "protocols": ["h1"],
         "max_header_bytes": MAX_HEADER_BYTES,
         "read_header_timeout": "10s",
         "idle_timeout": "2m",

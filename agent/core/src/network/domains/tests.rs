@@ -318,7 +318,9 @@ fn a_client_has_few_connections_with_http2_and_the_same_routes_on_the_others() {
     let built = configuration(&domains);
     let servers = &built["apps"]["http"]["servers"];
     assert_eq!(servers["https-http1"]["routes"], servers["https"]["routes"]);
-    assert_eq!(servers["https-http1"]["protocols"].to_string(), r#"["h1"]"#);
+    for name in ["https-http1", "http", "health"] {
+        assert_eq!(servers[name]["protocols"].to_string(), r#"["h1"]"#, "{name}");
+    }
 }
 
 #[test]
