@@ -2,6 +2,7 @@
 
 pub(crate) mod alerts;
 pub(crate) mod backups;
+pub(crate) mod checkers;
 pub(crate) mod domains;
 pub(crate) mod joint_rollback;
 pub(crate) mod secrets;

@@ -73,6 +73,7 @@ pub use crate::{
             PendingAlert, Receiver, RuleSource, Subject,
         },
         backups::{BackupSettings, BackupStore, SnapshotSchedule},
+        checkers::CheckerFault,
         domains::{
             Certificate, DomainRecord, DomainSettings, DomainStep, JobRoute, MAX_CELL_ROUTES,
             MAX_CHAIN_BYTES, Order, OrderFailure,

@@ -30,6 +30,17 @@ fn with_port(mut route: Value, usual: Option<u16>) -> Value {
     route
 }
 
+/// If the route's `auth` names a service of the project, replaces that name with the name of its job.
+fn with_checker_job(mut route: Value, project: &Project<'_>) -> Value {
+    let auth = route["auth"].as_str().unwrap_or_default();
+    let (service, rest) = auth.split_at(auth.find([':', '/']).unwrap_or(auth.len()));
+    if project.top.get("services").and_then(|services| services.get(service)).is_some() {
+        let named = format!("{}{rest}", units::job_name(&project.name, service));
+        route["auth"] = named.into();
+    }
+    route
+}
+
 /// Returns the number of the port that a result of [`with_port`] targets.
 fn routed_port(route: &Value) -> Option<u16> {
     if let Some(number) = route["port"].as_u64() {
@@ -248,7 +259,8 @@ impl Service<'_> {
         };
         let at_80 = self.published.iter().find(|port| port.outside == Some(80)).map(|port| port.inside);
         let usual = at_80.or(self.ports.first().copied().filter(|_| self.ports.len() == 1));
-        let routes: Vec<Value> = routes.into_iter().map(|route| with_port(route, usual)).collect();
+        let routes: Vec<Value> =
+            routes.into_iter().map(|route| with_checker_job(with_port(route, usual), project)).collect();
         self.ports.extend(routes.iter().filter_map(routed_port));
         self.job.document["domain"] = routes.into();
         for port in self.published.extract_if(.., |port| matches!(port.outside, Some(80 | 443))) {

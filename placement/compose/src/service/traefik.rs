@@ -18,6 +18,9 @@ const PUBLIC_ENTRY_POINTS: [&str; 5] = ["web", "websecure", "web-secure", "http"
 /// Top-level domains for which no public authority issues certificates.
 const PRIVATE_DOMAINS: [&str; 7] = ["localhost", "local", "lan", "home", "internal", "test", "arpa"];
 
+const LOGIN_HINT: &str = "a route is public unless it has `auth`, `basic_auth` or `allow`: \
+                          `x-covey: { domain: { name: NAME, auth: authelia:9091/api/authz/forward-auth } }`";
+
 /// The values of a service's labels, by their lower-case names without `HTTP_PREFIX`.
 struct Labels(BTreeMap<String, String>);
 
@@ -60,13 +63,21 @@ impl Labels {
         }
     }
 
-    fn check_is_public(&self, router: &str) -> Result<(), String> {
-        for middleware in self.list(&format!("routers.{router}.middlewares")) {
-            // covey's proxy redirects to HTTPS anyway.
+    /// Returns the middlewares of all routers, except redirects to HTTPS, which covey's proxy makes anyway.
+    fn middlewares(&self) -> Vec<&str> {
+        let keys =
+            self.0.keys().filter(|name| name.starts_with("routers.") && name.ends_with(".middlewares"));
+        let mut all: Vec<&str> = keys.flat_map(|name| self.list(name)).collect();
+        all.retain(|middleware| {
             let name = middleware.trim_end_matches("@docker");
-            if self.get(&format!("middlewares.{name}.redirectscheme.scheme")) != Some("https") {
-                return Err(format!("covey cannot apply the middleware {middleware}"));
-            }
+            self.get(&format!("middlewares.{name}.redirectscheme.scheme")) != Some("https")
+        });
+        all
+    }
+
+    fn check_is_public(&self, router: &str) -> Result<(), String> {
+        if let Some(middleware) = self.middlewares().first() {
+            return Err(format!("covey cannot apply the middleware {middleware}"));
         }
         for entry_point in self.list(&format!("routers.{router}.entrypoints")) {
             if !PUBLIC_ENTRY_POINTS.contains(&entry_point) {
@@ -151,8 +162,15 @@ impl Service<'_> {
         let Some(first) = first else { return Ok(()) };
         let at = &first.at;
         let document = &self.job.document;
+        let middlewares = labels.middlewares().join(", ");
         if !document["domain"].is_null() {
-            project.note(at, "`x-covey.domain` is used instead of Traefik's labels");
+            let text = "`x-covey.domain` is used instead of Traefik's labels";
+            if middlewares.is_empty() {
+                project.note(at, text);
+            } else {
+                let note = at.says(format!("{text}, so the middleware {middlewares} does not protect it"));
+                project.notes.push(note.hint(LOGIN_HINT));
+            }
             return Ok(());
         }
         if document["kind"] == "batch" || document["task"]["network"] != "private" {
@@ -183,7 +201,8 @@ impl Service<'_> {
             }
             Err(why) => {
                 let note = at.says(format!("Traefik's labels have no effect here: {why}"));
-                project.notes.push(note.hint("`x-covey: { domain: NAME=PORT }` makes the service public"));
+                let public = "`x-covey: { domain: NAME=PORT }` makes the service public";
+                project.notes.push(note.hint(if middlewares.is_empty() { public } else { LOGIN_HINT }));
             }
         }
         Ok(())

@@ -144,6 +144,24 @@ fn a_service_that_traefik_may_protect_gets_no_domain() {
 }
 
 #[test]
+fn a_middleware_is_never_dropped_silently() {
+    let labels = routed("http.routers.r.middlewares=authelia@docker");
+    for keys in [format!("{labels}, x-covey: {{ domain: a.org }}"), labels] {
+        let notes = notes(&stack(&[("c.yaml", &one(&keys))]));
+        assert!(notes.contains("the middleware authelia@docker") && notes.contains("auth: "), "{notes}");
+    }
+}
+
+#[test]
+fn a_checker_can_be_a_service_or_another_job() {
+    let keys = |auth: &str| format!("expose: [81], x-covey: {{domain: {{name: a.org, auth: '{auth}'}}}}");
+    assert_converted(&[
+        (keys("a:9091/check").as_str(), "/domain/0/auth", json!("shop-a:9091/check")),
+        (keys("login/check").as_str(), "/domain/0/auth", json!("login/check")),
+    ]);
+}
+
+#[test]
 fn a_route_can_be_a_table() {
     let single = "expose: [3000], x-covey: {domain: {name: a.org/x, strip_prefix: true}}";
     let list = "x-covey: {domain: [{name: a.org, port: 81}, {name: b.org, redirect: a.org}]}";

@@ -17,6 +17,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::checkers::CheckerFault;
 use crate::{Answer, Ledger, Role, Sealed, answer::CHANGED, context::Context, wording::excerpt};
 
 /// Maximum number of routes in the cell. Each proxy holds all routes and certificates in memory.
@@ -189,6 +190,8 @@ pub struct JobRoute {
     /// The port on the job's service address, or `None` if the job was rolled back to a version without that
     /// port.
     pub port: Option<u16>,
+    /// The port of the job that the route names in `auth`, if it names one.
+    pub checker_port: Option<Result<u16, CheckerFault>>,
     /// When the job was last changed or restarted, in milliseconds since 1970.
     pub changed_ms: u64,
 }
@@ -225,7 +228,18 @@ impl Ledger {
                     let changed_ms = record.changed_ms;
                     let scaling = job.as_ref().and_then(|job| job.scaling.as_ref());
                     let may_sleep = scaling.is_some_and(|scaling| scaling.min == 0);
-                    all.push(JobRoute { route, job: key.clone(), is_stopped, may_sleep, port, changed_ms });
+                    let guarded = route.auth.as_ref().zip(job.as_ref());
+                    let checker_port =
+                        guarded.map(|(checker, job)| self.checker_port(checker, &key.owner, job));
+                    all.push(JobRoute {
+                        route,
+                        job: key.clone(),
+                        is_stopped,
+                        may_sleep,
+                        port,
+                        checker_port,
+                        changed_ms,
+                    });
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! The key `domain`: the names and paths at which the internet reaches a job (docs/domains.md).
 
+mod checker;
 mod names;
 mod table;
 
@@ -7,7 +8,10 @@ use derive_more::Display;
 use ipnet::IpNet;
 use serde_json::Value;
 
-pub use self::names::{INTERNAL_DOMAINS, without_wildcard};
+pub use self::{
+    checker::Checker,
+    names::{INTERNAL_DOMAINS, without_wildcard},
+};
 use super::{
     Job, Template,
     field::{DocumentError, Field, Table},
@@ -42,6 +46,8 @@ pub struct Route {
     pub allow: Vec<IpNet>,
     /// The name of the owner's secret that lists users and passwords.
     pub basic_auth: Option<String>,
+    /// The job that decides whether a request is admitted.
+    pub auth: Option<Checker>,
     /// The source of the certificate, if the route names one.
     pub tls: Option<Tls>,
 }
@@ -164,7 +170,7 @@ impl Route {
 
     /// Whether the route admits only some clients.
     pub fn is_protected(&self) -> bool {
-        !self.allow.is_empty() || self.basic_auth.is_some()
+        !self.allow.is_empty() || self.basic_auth.is_some() || self.auth.is_some()
     }
 
     /// Whether `path`, in lower case, is the route's path or lies below it.
@@ -187,6 +193,7 @@ impl Route {
             self.max_body.map(|bytes| format!("bodies up to {}", format_bytes(bytes))),
             (!networks.is_empty()).then(|| format!("only from {}", networks.join(" "))),
             self.basic_auth.as_ref().map(|secret| format!("passwords in the secret {secret}")),
+            self.auth.as_ref().map(|checker| format!("logins checked by {}", checker.job)),
         ];
         settings.into_iter().flatten().collect()
     }

@@ -643,6 +643,12 @@ pub(super) static ROUTE: Keys = Keys {
             "The name of a secret with a `user:password` line, or a line from `htpasswd -B`, for each user.",
         ),
         key(
+            "auth",
+            Form::Text,
+            "The job and path that decide whether each request is admitted: `\"login/oauth2/auth\"`. With an owner and a port: `\"login.ann:4180/oauth2/auth\"`.",
+        )
+        .since_level(2),
+        key(
             "tls",
             Form::ChoiceOr(&["acme", "cell", "off"], &TLS),
             "The source of the certificate: a public authority (`acme`), the cell's own (`cell`), or a secret. `off` serves plain HTTP.",

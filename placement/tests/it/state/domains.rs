@@ -270,6 +270,9 @@ fn a_bad_setting_of_a_route_is_refused_at_its_key() {
         ("redirect", json!("b.org/{env.A}"), "`domain.redirect` must be a domain"),
         ("redirect", json!("ftp://b.org"), "`domain.redirect` must be a domain"),
         ("basic_auth", json!("ann:password"), "`domain.basic_auth` must be the name of a secret"),
+        ("auth", json!("login"), "`domain.auth` must be a job and a path"),
+        ("auth", json!("login/{env.A}"), "`domain.auth` must be a job and a path"),
+        ("auth", json!("169.254.169.254/latest"), "`domain.auth` must be a job and a path"),
         ("strip_prefix", json!(true), "`domain.strip_prefix` needs a path"),
         ("max_body", json!(0), "`domain.max_body`"),
         ("alow", json!("::1"), "unknown key `domain.alow`"),
@@ -302,4 +305,27 @@ fn a_stripped_prefix_must_not_get_around_a_password() {
     assert!(error.message.starts_with("`domain[1]` would open the protected `a.org/admin`"), "{error}");
     api["basic_auth"] = json!("staff");
     assert!(Job::from_submission(&document("web", json!([admin, api]))).is_ok());
+}
+
+#[test]
+fn a_checker_is_asked_only_while_it_admits_the_guarded_job() {
+    let ledger = &mut cell();
+    let port = |ledger: &Ledger| ledger.routes()[0].checker_port.unwrap();
+    let guarded = |auth: &str| [("ann/web", json!({"name": "a.org", "auth": auth}))];
+    ledger.level = ledger::level::LEVEL;
+    assert_eq!(submit(ledger, &guarded("login/check")), "");
+    assert_eq!(port(ledger), Err(ledger::CheckerFault::Missing));
+    assert_eq!(submit(ledger, &[("ann/login", json!([]))]), "");
+    assert_eq!(port(ledger), Ok(80));
+    assert_eq!(submit(ledger, &[("bob/login", json!([]))]), "");
+    assert_eq!(submit(ledger, &guarded("login.bob:4180/check")), "");
+    assert_eq!(port(ledger), Err(ledger::CheckerFault::Closed));
+}
+
+#[test]
+fn an_older_version_never_gets_a_route_with_a_checker() {
+    let route = json!({"name": "a.org", "auth": "login/check"});
+    for domain in [json!([route]), route] {
+        assert_eq!(model::job::keys::JOB.level_of(&document("web", domain)), 2);
+    }
 }

@@ -55,9 +55,20 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Problem> {
                 .of_job(job),
         );
     }
+    found.extend(domains.routes.iter().filter(|it| !it.is_stopped).filter_map(checker_finding));
     found.extend(closed_path_notes(domains));
     found.extend(loop_findings(domains));
     found
+}
+
+/// Reports a route that refuses everybody, because the proxy cannot ask its checker.
+fn checker_finding(served: &JobRoute) -> Option<Problem> {
+    let JobRoute { route, job, .. } = served;
+    let fault = served.checker_port?.err()?;
+    let checker = route.auth.as_ref()?.key(&job.owner);
+    let text = format!("the route {route} of {job} is closed, because its checker {checker} {fault}");
+    let hint = fault.hint(&checker, &job.owner);
+    Some(at_risk(ProblemKind::Domain, Vec::new(), text, "its clients get HTTP status 503", &hint))
 }
 
 /// Reports the protected paths of stopped jobs that another route would otherwise serve.

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use ledger::{Ledger, Sealed, SecretKey};
+use ledger::{CheckerFault, Ledger, Sealed, SecretKey};
 use model::{
     error::Refusal,
     ids::JobKey,
-    job::{document::StoredJob, domain::Route},
+    job::{Job, document::StoredJob, domain::Route},
 };
 use serde_json::Value;
 
@@ -64,11 +64,13 @@ pub fn check_passwords(
 /// Runs the checks that need no secret.
 ///
 /// # Errors
-/// Fails if a route is part of a redirect loop, or a job publishes the proxy's port for certificates.
+/// Fails if a route is part of a redirect loop or names a checker that is closed to it, or a job publishes the proxy's
+/// port for certificates.
 pub fn check_conflicts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
     let mut submitted: Vec<Route> = Vec::new();
     for &(job, document) in jobs {
         check_published(job, document)?;
+        check_checkers(ledger, job, document, jobs)?;
         submitted.extend(Route::all_in(document));
     }
     // The ledger rejects too many routes, and searching them for loops could take long.
@@ -98,6 +100,28 @@ pub fn check_new_secret(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Resul
         Some(route) => passwords::parse(value).map(drop).map_err(|why| unusable(&route, key, why)),
         None => Ok(()),
     }
+}
+
+/// Refuses a checker that does not admit the job. One that is missing or submitted together with the job passes, because
+/// [`Ledger::routes`] checks again.
+fn check_checkers(
+    ledger: &Ledger,
+    job: &JobKey,
+    document: &Value,
+    submitted: &[(&JobKey, &Value)],
+) -> Result<(), Refusal> {
+    for route in Route::all_in(document) {
+        let Some(checker) = &route.auth else { continue };
+        let Ok(site) = Job::from_document(document) else { break };
+        let key = checker.key(&job.owner);
+        if let Err(fault @ CheckerFault::Closed) = ledger.checker_port(checker, &job.owner, &site)
+            && submitted.iter().all(|&(other, _)| *other != key)
+        {
+            let message = format!("{route} cannot use the job {key} for `auth`: it {fault}");
+            return Err(Refusal::invalid(message).with_hint(&fault.hint(&key, &job.owner)));
+        }
+    }
+    Ok(())
 }
 
 /// A published port also receives the node's loopback connections, so the job would learn the password for all supplied keys.

@@ -2,6 +2,7 @@
 
 pub mod budget;
 mod logging;
+mod login;
 mod routes;
 pub mod shedding;
 mod supplied;
@@ -9,7 +10,10 @@ mod tls;
 mod trusted;
 mod upstream;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use ledger::{JobRoute, ROOT, Sealed, SecretKey};
 use model::{ids::JobKey, job::quantity::parse_bytes};
@@ -46,6 +50,8 @@ struct Inputs<'a> {
     /// The thumbprint of the ACME account key.
     thumbprint: &'a str,
     secrets: BTreeMap<SecretKey, String>,
+    /// The jobs that have a route with `auth`.
+    guarded_jobs: BTreeSet<&'a JobKey>,
 }
 
 impl Inputs<'_> {
@@ -72,7 +78,8 @@ pub fn configuration<E>(
 ) -> Result<Value, E> {
     let small = domains.secrets.iter().filter(|(_, record)| record.bytes <= MAX_ROUTE_SECRET_BYTES);
     let secrets = small.filter_map(|(key, record)| Some((key.clone(), open(&record.sealed).ok()?))).collect();
-    let inputs = Inputs { domains, zone, thumbprint, secrets };
+    let guarded_jobs = domains.routes.iter().filter(|it| it.route.auth.is_some()).map(|it| &it.job).collect();
+    let inputs = Inputs { domains, zone, thumbprint, secrets, guarded_jobs };
     let served = tls::served(&inputs, &open)?;
     let mut configuration = json!({
         // Use a Unix socket, because every task on the node's network could reach a TCP port.
@@ -80,6 +87,9 @@ pub fn configuration<E>(
         "apps": { "http": { "servers": servers(&inputs, &served) }, "tls": served.app },
     });
     upstream::configure(&mut configuration, &domains.routes, stream_close_delay(domains));
+    if !inputs.guarded_jobs.is_empty() {
+        login::configure(&mut configuration);
+    }
     logging::configure(&mut configuration);
     let servers = &mut configuration["apps"]["http"]["servers"];
     servers["https-http1"] = without_http2(servers["https"].clone());

@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod certificates;
+mod login;
 mod servers;
 
 use std::convert::Infallible;
@@ -33,6 +34,7 @@ fn route(job: &str, text: &str) -> JobRoute {
         is_stopped: false,
         may_sleep: false,
         port: Some(80),
+        checker_port: None,
         changed_ms: 0,
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::{Protocol, Redirect, Route, Tls, names};
+use super::{Protocol, Redirect, Route, Tls, checker, names};
 use crate::job::{
     document::bytes,
     field::{DocumentError, Field},
@@ -35,6 +35,7 @@ fn from_table(f: &Field<'_>) -> Result<Route, DocumentError> {
     table.read("max_body", &mut route.max_body, |f| bytes(f, "10MiB", 1..=MAX_BODY_BYTES))?;
     table.read("allow", &mut route.allow, networks)?;
     table.read("basic_auth", &mut route.basic_auth, secret_name)?;
+    table.read("auth", &mut route.auth, checker::read)?;
     table.read("tls", &mut route.tls, tls)?;
     let scheme = route.scheme();
     table.read("redirect", &mut route.redirect, |f| redirect(f, scheme))?;

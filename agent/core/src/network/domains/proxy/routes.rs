@@ -8,7 +8,7 @@ use ledger::JobRoute;
 use model::job::domain::{Redirect, Route};
 use serde_json::{Value, json};
 
-use super::{Inputs, answer, logging, upstream};
+use super::{Inputs, answer, logging, login, upstream};
 use crate::network::domains::route_map::RouteMap;
 
 /// Builds Caddy's routes for one port. The last one answers all remaining requests with 404.
@@ -45,7 +45,10 @@ fn entry(inputs: &Inputs<'_>, served: &JobRoute, map: &RouteMap<'_>) -> Value {
 fn checks(inputs: &Inputs<'_>, served: &JobRoute, map: &RouteMap<'_>) -> Vec<Value> {
     let route = &served.route;
     let mut handlers = Vec::new();
-    if map.of_name(&route.name).iter().any(|other| other.is_protected() && !other.is_same(route)) {
+    let has_protected_sibling =
+        map.of_name(&route.name).iter().any(|other| other.is_protected() && !other.is_same(route));
+    // A checker may have rules for paths.
+    if has_protected_sibling || route.auth.is_some() {
         handlers.extend(guards::unambiguous_path());
     }
     handlers.extend(guards::networks(route));
@@ -55,6 +58,7 @@ fn checks(inputs: &Inputs<'_>, served: &JobRoute, map: &RouteMap<'_>) -> Vec<Val
     if let Some(bytes) = route.max_body {
         handlers.extend(guards::body_limit(bytes));
     }
+    handlers.extend(login::handlers(inputs, served));
     handlers
 }
 

@@ -22,6 +22,8 @@ const USUAL: SharedRoutes = SharedRoutes { http: "to-http", http2: "to-http2", t
 const WAKING: SharedRoutes = SharedRoutes { http: "wake-http", http2: "wake-http2", try_duration: "2m" };
 /// The methods of the requests that may be sent twice. PUT is idempotent too, but the proxy does not keep its body.
 const REPEATABLE_METHODS: [&str; 2] = ["GET", "HEAD"];
+/// The `max_requests` of a checker. It is never reached, and only tells a checker from a task.
+pub(super) const CHECKER_MARK: u32 = 1_000_000;
 /// The gRPC status `UNAVAILABLE`.
 const GRPC_UNAVAILABLE: &str = "14";
 
@@ -44,11 +46,24 @@ pub(super) fn configure(configuration: &mut Value, job_routes: &[JobRoute], stre
         let proxy = |version: &str| reverse_proxy(version, stream_close_delay, shared.try_duration);
         for name in PUBLIC_SERVERS {
             let named = &mut configuration["apps"]["http"]["servers"][name]["named_routes"];
-            let routes = [detected_grpc(shared.http2), json!({ "handle": [proxy("1.1")] })];
+            let routes = [detected_grpc(shared.http2), json!({ "handle": [mark_retries(), proxy("1.1")] })];
             named[shared.http] = json!({ "handle": [{ "handler": "subroute", "routes": routes }] });
-            named[shared.http2] = json!({ "handle": [proxy("h2c")] });
+            named[shared.http2] = json!({ "handle": [mark_retries(), proxy("h2c")] });
         }
     }
+}
+
+/// Returns a handler that defines `{covey.retry}`: the port of the previous attempt to reach a task, or nothing.
+///
+/// Caddy evaluates it at each use. The placeholders of an upstream cannot be reset, and may still describe a checker.
+fn mark_retries() -> Value {
+    json!({
+        "handler": "map",
+        "source": "{http.reverse_proxy.upstream.max_requests}",
+        "destinations": ["{covey.retry}"],
+        "mappings": [{ "input": CHECKER_MARK.to_string(), "outputs": [""] }],
+        "defaults": ["{http.reverse_proxy.upstream.port}"],
+    })
 }
 
 fn invoke(name: &str) -> Value {
@@ -86,8 +101,8 @@ fn reverse_proxy(http_version: &str, stream_close_delay: &str, try_duration: &st
         // Caddy caches only 100 names. A miss costs one query to the node's own responder.
         "dynamic_upstreams": {
             "source": "srv",
-            // The upstream's port is empty in the first attempt, so the responder can recognize a retry.
-            "name": "_{http.vars.service_port}._proxy{http.reverse_proxy.upstream.port}.{http.vars.service}",
+            // `{covey.retry}` is empty in the first attempt, so the responder can recognize a retry.
+            "name": "_{http.vars.service_port}._proxy{covey.retry}.{http.vars.service}",
             // Requests queue for one lock to refresh the records. If the records expire before a busy proxy gets to
             // the next request, each of them makes its own query. A stale record only costs a retry.
             "refresh": "2s",
