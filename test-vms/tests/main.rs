@@ -9,6 +9,7 @@ mod demo_cleanup;
 mod disk_quota;
 mod install_script;
 mod lab;
+mod login;
 mod nfs;
 mod package;
 mod scenarios;
