@@ -234,6 +234,27 @@ def closed_path(cell):
     cell.expect_gone(problem)
 
 
+@kind("domain/checker", cause="A route refuses everybody, because the job that its `auth` names is missing, stopped or closed to it.", fix="Run or start that job, or let it admit the guarded job.")
+def missing_checker(cell):
+    def checker(top=""):
+        return job(f'command = {HTTPD}\nports = ["http=8080"]', f'networks = ["logins"]\n{top}', "login")
+
+    prepare_proxy(cell)
+    cell.run(site('{ name = "web.test", tls = "off", auth = "login/index.html" }'))
+    cell.expect(r"its checker root/login does not exist", "doctor").says("run that job")
+    cell.run(checker())
+    cell.expect(r"its checker root/login does not admit", "doctor").says('add "root" to the `allow` of root/login')
+    answers(cell, status="503")
+    cell.run(checker('allow = ["root"]'))
+    answers(cell)
+    cell.covey("stop login")
+    problem = cell.expect(r"its checker root/login is stopped", "doctor")
+    answers(cell, status="503")
+    cell.follow(problem, "covey start")
+    answers(cell)
+    cell.expect_gone(problem)
+
+
 @kind("domain/redirect_loop", cause="Redirects form a loop.", fix="Change `redirect`, or start the job that serves its target.")
 def redirect_loop(cell):
     prepare_proxy(cell)
