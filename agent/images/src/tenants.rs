@@ -246,6 +246,9 @@ impl Images {
             return false;
         }
         let Some(user) = user_of(&name.reference) else { return true };
+        if ledger.is_image_of_other_stack(reader, &name.reference) {
+            return false;
+        }
         ledger.may_use_images_of(reader, &user) && !is_of_removed_user(&ledger, &user, name.set_ms)
     }
 
@@ -259,6 +262,10 @@ impl Images {
         let Some(digest) = reference.digest() else {
             if !may_name_upload(&self.inner.cell.state(), reader, text) {
                 return Err(Refusal::not_found(message, hint));
+            }
+            let name = reference.name().to_ascii_lowercase();
+            if self.inner.cell.state().is_image_of_other_stack(reader, &name) {
+                return Err(self.inner.cell.state().outside_limit(reader, format!("the image {text}")));
             }
             if let Some(user) = user_of(text)
                 && let Ok((set_ms, _)) = self.look_up(&reference).await

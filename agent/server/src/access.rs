@@ -50,8 +50,11 @@ impl ReadHandler for calls::ListUsers {
 impl ReadHandler for calls::ListTokens {
     type State = ();
 
-    fn query(self, _: &Context<'_>) -> Query<Self::Response> {
-        Query::from_ledger(|seen, coverage| Ok(list(seen, coverage, tokens::tokens(&seen.ledger))))
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let reader = cx.stamp.principal.clone();
+        Query::from_ledger(move |seen, coverage| {
+            Ok(list(seen, coverage, tokens::tokens(&seen.ledger, &reader)))
+        })
     }
 }
 

@@ -38,12 +38,23 @@ pub trait Backend: Send + Sync {
     /// request.
     fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply>;
 
+    /// Returns who presents this text, if it is a valid API token. Only agents know the tokens.
+    fn api_token(&self, _text: &str) -> Option<TokenCaller> {
+        None
+    }
+
     /// Returns a page for Prometheus, provided that the token is a metrics token. The token is `None` for a
     /// request by root on the socket.
     fn metrics(&self, _: MetricsPage, _token: Option<String>) -> BoxFuture<'static, Result<String, Refusal>> {
         let hint = "ask an agent that runs with --http, or its socket";
         Box::pin(std::future::ready(Err(Refusal::not_found("only agents have metrics", hint))))
     }
+}
+
+/// The holder of an API token. The backend enforces the token's limits.
+pub struct TokenCaller {
+    pub caller: Caller,
+    pub is_read_only: bool,
 }
 
 /// State shared by all requests of one login.
@@ -103,8 +114,9 @@ pub(crate) fn busy(message: String) -> Refusal {
 pub(crate) struct Client {
     pub(crate) account: Arc<Account>,
     pub(crate) keys: Arc<Keys>,
-    /// The key's secret and its record, or `None` for root on the socket and for tasks.
+    /// The key's secret and its record, or `None` for root on the socket, tasks and API tokens.
     pub(crate) key: Option<(String, Key)>,
+    pub(crate) has_read_only_token: bool,
     /// Whether the request came from the network.
     pub(crate) is_remote: bool,
 }

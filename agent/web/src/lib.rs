@@ -26,7 +26,7 @@ mod stream;
 mod task;
 
 pub use self::{
-    backend::{Backend, PAGE_ID_PREFIX},
+    backend::{Backend, PAGE_ID_PREFIX, TokenCaller},
     connection::Tls,
     keys::{Caller, Keys, StoredKeys},
     routes::editor::parser::parse_in_thread,

@@ -208,21 +208,38 @@ impl Shared {
     fn authenticate(&self, Parts { headers, extensions, .. }: &Parts) -> Result<Client, Refusal> {
         if let Some(task) = extensions.get::<TaskClient>() {
             let account = task.authenticate(headers)?;
-            return Ok(Client { account, keys: self.keys.clone(), key: None, is_remote: false });
+            return Ok(Client {
+                account,
+                keys: self.keys.clone(),
+                key: None,
+                has_read_only_token: false,
+                is_remote: false,
+            });
         }
         if matches!(self.place, Place::Socket) {
             return Ok(self.client(None));
         }
         let missing = || unauthenticated("the request has no header `Authorization: Bearer KEY`");
         let secret = bearer(headers).ok_or_else(missing)?;
+        if let Some(token) = self.backend.api_token(secret) {
+            return Ok(Client {
+                has_read_only_token: token.is_read_only,
+                ..self.client_for(token.caller, None)
+            });
+        }
         Ok(self.client(Some((secret.into(), self.keys.find(secret)?))))
     }
 
     fn client(&self, key: Option<(String, Key)>) -> Client {
         let root = || Caller { user: Principal(ROOT.into()), login: None };
         let caller = key.as_ref().map_or_else(root, |(_, key)| key.caller.clone());
+        self.client_for(caller, key)
+    }
+
+    fn client_for(&self, caller: Caller, key: Option<(String, Key)>) -> Client {
         let new = |caller: &Caller| Arc::new(Account::new(caller.clone(), self.backend.clone()));
         let account = self.accounts.lock().entry(caller).or_insert_with_key(new).clone();
-        Client { account, keys: self.keys.clone(), key, is_remote: matches!(self.place, Place::Network(_)) }
+        let is_remote = matches!(self.place, Place::Network(_));
+        Client { account, keys: self.keys.clone(), key, has_read_only_token: false, is_remote }
     }
 }

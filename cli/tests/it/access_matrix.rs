@@ -275,8 +275,18 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
 #[testing::needs(root, tools)]
 #[tokio::test]
 async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
-    let not_for_tasks =
-        ["ui --on-node", "ui --end", "image pull", "image push", "image rm", "alert set", "alert rm"];
+    let not_for_tasks = [
+        "ui --on-node",
+        "ui --end",
+        "image pull",
+        "image push",
+        "image rm",
+        "alert set",
+        "alert rm",
+        "token ls",
+        "token rm",
+        "token --role api",
+    ];
     let node = crate::support::node::Node::start("cpu=1,memory=1GiB");
     for (name, identity, needs) in [
         ("plain", "true", &[Need::Login][..]),
@@ -333,7 +343,7 @@ const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListA
     ShowStack ListReleases ShowSource ListVariables CopyStack
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
     ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains
-    ShowPropagation ShowTraffic ReadAccessLog ShowMirror";
+    ShowPropagation ShowTraffic ReadAccessLog ShowMirror ListTokens CreateApiToken RemoveToken";
 
 #[test]
 fn every_call_of_a_user_declares_whether_it_is_a_way_into_a_job() {

@@ -251,6 +251,7 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
             name: "ci".into(),
             owner: Some("ann".into()),
             stack: Some("shop".into()),
+            read_only: false,
             rights: ["host.low_ports".to_owned()].into(),
             ttl_ms: 1000,
         }),

@@ -90,6 +90,7 @@ fn spec() -> TaskSpec {
         gang: None,
         lease_ms: None,
         ceilings: None,
+        has_admin_storage: false,
         is_recovery: false,
     }
 }

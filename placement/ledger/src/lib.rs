@@ -610,6 +610,10 @@ pub(crate) enum Right<'a> {
     EndJob(&'a JobKey),
     /// The right to change the jobs of the secret's owner, and the rights of the jobs that use the secret.
     ChangeSecret(&'a SecretKey),
+    /// The user must be the token's owner.
+    CreateToken(&'a ApiToken),
+    /// The user must be the owner of the API token with this hash.
+    RemoveToken(&'a str),
     /// The right to change the jobs of this owner.
     ActForOwner(&'a str),
 }
@@ -644,6 +648,7 @@ impl Command {
             Command::ApiToken { token, .. } if access::claims::has_new_claim(&token.rights) => {
                 level::LEVEL_2_1
             }
+            Command::ApiToken { token, .. } if token.read_only => level::LEVEL_2_1,
             Command::Monitoring(Monitoring::RemoveRule { name, .. }) if name == "volume-diverged" => {
                 level::LEVEL_2_1
             }
@@ -663,6 +668,8 @@ impl Command {
     pub(crate) fn right(&self) -> Right<'_> {
         match self {
             Command::Submit(_) => Right::SubmitJobs,
+            Command::ApiToken { token, .. } => Right::CreateToken(token),
+            Command::RemoveToken { hash } => Right::RemoveToken(hash),
             Command::Copy { stack, step: CopyStep::Begin(_) | CopyStep::Renew { .. } | CopyStep::End } => {
                 Right::EndJob(stack)
             }

@@ -230,8 +230,12 @@ pub struct TaskSpec {
     pub gang: Option<Attempt>,
     /// The length of the lease of a strict singleton.
     pub lease_ms: Option<u64>,
-    /// What all tasks of the owner may use on the node, as of this offer. `None` unless the owner is a tenant.
+    /// What all tasks of the owner may use on the node, as of this offer. `None` unless the owner is a tenant, or an API
+    /// token submitted the version.
     pub ceilings: Option<NodeCeilings>,
+    /// The owner is an admin, so `ceilings` does not apply to the task's volumes, files and images.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub has_admin_storage: bool,
     /// The task has dependencies, and its version has run before. It then waits for them only for a short time.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub is_recovery: bool,
@@ -254,6 +258,11 @@ fn is_ms<const MS: u64>(ms: &u64) -> bool {
 }
 
 impl TaskSpec {
+    /// Returns the ceilings for the task's storage, which depend only on its owner.
+    pub fn storage_ceilings(&self) -> Option<NodeCeilings> {
+        self.ceilings.filter(|_| !self.has_admin_storage)
+    }
+
     /// Returns the task's limits. A resource without a limit is absent.
     pub fn limit(&self) -> Resources {
         self.sizing.limit(&self.request)
@@ -623,6 +632,7 @@ impl Job {
             watch_ms: self.update.watch_ms,
             lease_ms: self.lease_ms,
             ceilings: None,
+            has_admin_storage: false,
             is_recovery: false,
             gate: self.update.gate.clone(),
             alloc: self.alloc.clone().map(|set| Box::new(InAlloc { set, ..InAlloc::default() })),

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use ledger::Command;
 use model::{
-    ids::{Generation, NodeId, TaskKey},
-    task::{STOPPING_PREFIX, State},
+    ids::{Generation, NodeId, TaskKey, Version},
+    task::{STOPPING_PREFIX, State, TaskSpec},
     time::Now,
 };
 use placement::{
@@ -90,7 +90,7 @@ impl Active {
         }
         for PlannedUpdate { node, key, generation, version, mut spec, added } in plan.updates {
             spec.sizing.quota = self.quota_share(&spec);
-            spec.ceilings = self.ledger.node_ceilings(&spec.job.owner);
+            self.set_ceilings(&mut spec, version);
             let open = OpenUpdate { generation, version, band: spec.band, added };
             self.update_view(node, |node| node.sent_updates.insert(key, open));
             let offer = Offer::new(key, generation, version, spec);
@@ -114,6 +114,13 @@ impl Active {
             }
             self.out.push(PlacerAction::Propose(Command::Complete { done: plan.complete }));
         }
+    }
+
+    /// Gives a task the limits of a tenant if its owner is one, or if an API token submitted its version.
+    fn set_ceilings(&self, spec: &mut TaskSpec, version: Version) {
+        let of_token = self.ledger.token_ceilings(&spec.job, version);
+        spec.has_admin_storage = of_token.is_some();
+        spec.ceilings = self.ledger.node_ceilings(&spec.job.owner).or(of_token);
     }
 
     fn next_generation(&self) -> Generation {
@@ -141,7 +148,7 @@ impl Active {
         let PlannedOffer { node, key, version, spec, remark, beside, victims, alternatives } = planned;
         let mut spec = Arc::unwrap_or_clone(spec);
         spec.sizing.quota = self.quota_share(&spec);
-        spec.ceilings = self.ledger.node_ceilings(&spec.job.owner);
+        self.set_ceilings(&mut spec, version);
         let finished = beside.is_none()
             && self.intent.by_uid(key.uid).is_some_and(|wanted| wanted.has_finished_before(key.index));
         // The node stores the count, so a later placer learns it from the node's report.

@@ -45,6 +45,7 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         gang: None,
         lease_ms: None,
         ceilings: None,
+        has_admin_storage: false,
         is_recovery: false,
     }
 }

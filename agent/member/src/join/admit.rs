@@ -157,7 +157,7 @@ fn api_access(ledger: &LedgerHandle, token_hash: &str) -> Result<Access, Refusal
         let message = "the cell has no such API token: it was revoked, has expired, or has another role";
         return Err(Refusal::denied(
             message,
-            "an admin can create one: covey cell token --role api --name NAME",
+            "its owner can create a new one: covey cell token --role api --name NAME",
         ));
     };
     state.check_api_token(&principal, clock::now().wall_ms)?;

@@ -46,7 +46,7 @@ impl Containers {
         let owner = &start.spec.job.owner;
         let volumes = &self.storage.volumes;
         // The ceilings in the spec date from when the task was placed, but a worker knows no others.
-        let ceilings = match start.spec.ceilings {
+        let ceilings = match start.spec.storage_ceilings() {
             Some(_) if !self.cell.peers.is_worker_here() => self.cell.state().node_ceilings(owner),
             offered => offered,
         };

@@ -53,7 +53,7 @@ impl Watched {
     /// Ensures that the task's image and those of its volumes are complete and unpacked. Keep the returned value until the run
     /// is registered: it protects them from garbage collection.
     pub(super) async fn have_images(&self, start: &StartRun) -> Result<Vec<Hold>, Failure> {
-        let tenant = start.spec.ceilings.map(|_| start.spec.job.owner.as_str());
+        let tenant = start.spec.storage_ceilings().map(|_| start.spec.job.owner.as_str());
         let images = self.containers.storage.images.charged_to(tenant);
         let pinned = start.spec.pinned();
         let manifest = own_manifest(&start.spec.image, pinned).map_err(lasting)?;

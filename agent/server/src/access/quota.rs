@@ -49,10 +49,7 @@ pub(crate) fn all_bounds(ledger: &Ledger) -> Vec<Bounds> {
 }
 
 fn bounds(ledger: &Ledger, owner: &str) -> Bounds {
-    let of_tokens = || {
-        let bytes = ledger.ceilings.get(owner)?.node_image_bytes?;
-        Some(Ceilings { node_image_bytes: Some(bytes), ..Ceilings::default() })
-    };
+    let of_tokens = || Some(for_tokens(*ledger.ceilings.get(owner)?)).filter(|it| !model::is_default(it));
     Bounds {
         owner: owner.into(),
         limits: ledger.bounds_of(owner),
@@ -61,19 +58,21 @@ fn bounds(ledger: &Ledger, owner: &str) -> Bounds {
     }
 }
 
+/// Returns the ceilings that also apply to an admin's API tokens.
+fn for_tokens(ceilings: Ceilings) -> Ceilings {
+    ceilings.without(CeilingName::NodeDisk).without(CeilingName::Backups)
+}
+
 impl ChangeHandler for calls::SetBounds {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let owner = self.owner.as_str();
         check_owner(&cx.ledger(), owner)?;
-        // The limit for images also applies to an admin's API tokens.
-        let for_tenants = self.bounds.ceilings.without(CeilingName::NodeImages);
-        if !model::is_default(&for_tenants) && cx.ledger().ceilings_of(owner).is_none() {
-            let message = format!(
-                "`{owner}` is an admin, and admins have no quotas on nodes or for backups, \
-                 except node-images for their API tokens"
-            );
+        let ceilings = self.bounds.ceilings;
+        if for_tokens(ceilings) != ceilings && cx.ledger().ceilings_of(owner).is_none() {
+            let message =
+                format!("`{owner}` is an admin, and admins have no quotas for disk space or backups");
             return Err(Refusal::invalid(message).into());
         }
         cx.propose(Command::SetBounds { owner: owner.into(), bounds: self.bounds }).await?;

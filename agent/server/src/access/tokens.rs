@@ -13,7 +13,7 @@ use api::{
 };
 use host::clock;
 use ledger::{ApiToken, Command, Ledger, Monitoring, Role, RotationStage};
-use model::error::Refusal;
+use model::{error::Refusal, ids::Principal};
 
 use super::quota;
 use crate::request::{
@@ -100,6 +100,7 @@ impl ChangeHandler for calls::CreateApiToken {
             name: self.name.clone(),
             owner,
             stack: self.stack.clone(),
+            read_only: self.read_only,
             rights: self.rights.clone(),
         };
         let command = Command::ApiToken { hash: self.hash.clone(), token, ttl_ms: self.ttl_ms };
@@ -130,13 +131,14 @@ pub(crate) async fn check_volumes(cell: &Cell, placer: &PlacerHandle, name: &str
     Err(Refusal::conflict(message, &hint))
 }
 
-/// Returns the hashes of the stored tokens and of the tokens that members joined with.
-fn token_hashes(ledger: &Ledger) -> BTreeSet<&String> {
-    ledger.tokens.keys().chain(ledger.roster.values().filter_map(|member| member.token.as_ref())).collect()
+/// Returns the hashes of the stored tokens and of the tokens that members joined with, as far as `reader` may see them.
+fn token_hashes<'a>(ledger: &'a Ledger, reader: &Principal) -> BTreeSet<&'a String> {
+    let of_members = ledger.roster.values().filter_map(|member| member.token.as_ref());
+    ledger.tokens.keys().chain(of_members).filter(|hash| ledger.may_manage_token(reader, hash)).collect()
 }
 
 /// Lists usable tokens, used tokens that have not expired yet, and tokens that current members joined with.
-pub(crate) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
+pub(crate) fn tokens(ledger: &Ledger, reader: &Principal) -> Vec<KnownToken> {
     let known = |hash: &String| {
         let members = ledger.nodes_of_token(hash).into_iter().filter_map(|node| ledger.roster.get(&node));
         let id = short_hash(hash);
@@ -163,7 +165,7 @@ pub(crate) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
             nodes,
         }
     };
-    token_hashes(ledger).into_iter().map(known).collect()
+    token_hashes(ledger, reader).into_iter().map(known).collect()
 }
 
 impl ChangeHandler for calls::RemoveToken {
@@ -173,11 +175,16 @@ impl ChangeHandler for calls::RemoveToken {
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let id = self.id.as_str();
         let ledger = cx.ledger();
-        let mut named =
-            token_hashes(&ledger).into_iter().filter(|hash| !id.is_empty() && hash.starts_with(id));
+        let mut named = token_hashes(&ledger, &cx.stamp.principal)
+            .into_iter()
+            .filter(|hash| !id.is_empty() && hash.starts_with(id));
         let hash = match (named.next(), named.next()) {
             (Some(_), Some(_)) => return Err(invalid(format!("several tokens begin with {id}")).into()),
             (Some(hash), None) => hash.clone(),
+            (None, _) if !ledger.may_manage_token(&cx.stamp.principal, id) => {
+                let hint = "give the token's ID from `covey cell token ls`, not its name";
+                return Err(Refusal::not_found("you have no such token", hint).into());
+            }
             // Let the ledger report that no such token exists.
             (None, _) => id.to_string(),
         };

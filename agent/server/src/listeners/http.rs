@@ -9,7 +9,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use gossip::frame;
+use gossip::{frame, token::Token};
 use model::error::{ErrorCode, Refusal};
 use nix::sys::socket::{MsgFlags, recv};
 use serde_json::json;
@@ -17,7 +17,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, Interest, duplex, split},
     net::UnixStream,
 };
-use web::{Backend, Caller, MetricsPage};
+use web::{Backend, Caller, MetricsPage, TokenCaller};
 
 use super::strangers::MAX_REFUSED_BYTES;
 use crate::{
@@ -49,6 +49,16 @@ impl Backend for Agent {
             Some((frame::read(&mut replies).await.ok()??, replies))
         })
         .boxed()
+    }
+
+    fn api_token(&self, text: &str) -> Option<TokenCaller> {
+        let hash = Token::hash(text.parse::<Token>().ok()?.secret());
+        let ledger = self.0.common.cell.state();
+        let user = ledger.api_principal(&hash)?;
+        ledger.check_api_token(&user, host::clock::now().wall_ms).ok()?;
+        let is_read_only = ledger.api_token(&user)?.read_only;
+        // With a login, each call checks the token again, and ends when the token does.
+        Some(TokenCaller { caller: Caller { user, login: Some(hash) }, is_read_only })
     }
 
     fn metrics(

@@ -1,7 +1,7 @@
 //! Which verbs an API token may use (PROTOCOL api-token, stack-limit).
 
 use api::{
-    access::{Action, Need, Verb},
+    access::{Action, Audited, Need, Verb},
     calls,
 };
 use ledger::Ledger;
@@ -33,6 +33,14 @@ pub(super) fn check_rights(ledger: &Ledger, token: &Principal, action: &Action) 
     if !may_use(verb, has_stack) {
         return Err(denied());
     }
+    if ledger.api_token(token).is_some_and(|token| token.read_only) && !only_reads(verb) {
+        let message = format!(
+            "the API token `{}` is read-only, and may not use `covey {}`",
+            token.name(),
+            verb.command()
+        );
+        return Err(Refusal::denied(message, "create a token without --read-only"));
+    }
     if verb == calls::UploadImage::VERB {
         // The only argument of an upload is the name of its image.
         return ledger.check_stack_image(token, &action.arguments);
@@ -49,6 +57,11 @@ pub(super) fn check_rights(ledger: &Ledger, token: &Principal, action: &Action) 
         None if has_stack && !CHECKED_BY_LEDGER.contains(&verb) => Err(denied()),
         None => Ok(()),
     }
+}
+
+/// Whether the verb changes nothing, and shows no more than the right `read.jobs` does.
+fn only_reads(verb: Verb) -> bool {
+    verb.audited() == Audited::IfDenied && matches!(verb.need(), Need::Login | Need::Read)
 }
 
 /// A token has the verbs of a task, which exclude the creation of other credentials. It may also send images.

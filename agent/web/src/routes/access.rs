@@ -51,19 +51,21 @@ pub(super) fn routes() -> Vec<Route> {
             /// 32 random hex digits. Required with an Idempotency-Key, since the cell stores only the hash.
             secret: Option<String>,
         ) -> NewToken, |c| new_token(c, secret, |hash| calls::CreateMetricsToken { hash, ttl_ms }).await?),
-        route!(POST "/v1/api-tokens", "Creates a reusable token with which the covey command acts for one owner", (
+        route!(POST "/v1/api-tokens", "Creates a reusable token with which a program acts for one owner", (
             name: String,
             /// Defaults to the caller.
             owner: Option<String>,
             /// Limits the token to this stack of the owner.
             stack: Option<String>,
+            read_only: bool = false,
             rights: Option<BTreeSet<String>>,
             ttl_ms: u64 = ledger::MAX_TOKEN_TTL_MS,
             /// 32 random hex digits. Required with an Idempotency-Key, since the cell stores only the hash.
             secret: Option<String>,
         ) -> NewToken, |c| {
             let rights = rights.unwrap_or_default();
-            new_token(c, secret, |hash| calls::CreateApiToken { hash, name, owner, stack, rights, ttl_ms }).await?
+            let call = |hash| calls::CreateApiToken { hash, name, owner, stack, read_only, rights, ttl_ms };
+            new_token(c, secret, call).await?
         }),
         Route::delete::<calls::RemoveToken>("/v1/tokens/{id}"),
         Route::get::<calls::ListQuotas>("/v1/quotas"),

@@ -61,7 +61,7 @@ fn session(client: &Client, with_key: bool) -> Document<Session> {
     Document(Session {
         key: client.key.as_ref().filter(|_| with_key).map(|(secret, _)| secret.clone()),
         user: Principal(client.account.caller.user.name().into()),
-        read_only: client.is_read_only(),
+        read_only: client.is_read_only() || client.has_read_only_token,
         expires: client.key.as_ref().map(|(_, key)| key.expires()),
     })
 }

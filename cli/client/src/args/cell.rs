@@ -24,6 +24,7 @@ use crate::args::{
 /// and never votes. To let a person log in, use `covey user add`.
 ///
 /// An `api` token lets a program change the jobs of one owner or stack, until the token expires or you revoke it.
+/// Every user can create such tokens for their own jobs.
 /// The program needs no login: it sets `COVEY_TOKEN` to the token, and `COVEY_SERVER` to the address of a node.
 #[derive(Debug, Args)]
 #[command(
@@ -64,6 +65,9 @@ pub(crate) struct Token {
     /// Limit an API token to this stack of its owner
     #[arg(long, value_name = "STACK", value_parser = parse_user_name)]
     pub(crate) stack: Option<String>,
+    /// Let an API token change nothing
+    #[arg(long)]
+    pub(crate) read_only: bool,
     /// Give an API token a right that its jobs need; may be repeated
     #[arg(long, value_name = "RIGHT")]
     pub(crate) grant: Vec<String>,

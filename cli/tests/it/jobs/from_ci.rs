@@ -179,3 +179,32 @@ fn a_release_to_several_cells_stops_at_the_first_rollback() {
     runner.fails(release, "stopped at staging (finished: none; not started: east)");
     assert_eq!(east.json(&["history", "shop-web", "--json"])["items"].as_array().unwrap().len(), 1);
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_user_makes_a_read_only_token_that_stays_out_of_a_stack_with_a_longer_name() {
+    let node = Node::start("cpu=2,memory=1GiB");
+    let mut runner = Runner::new(&node);
+    let root = |args: &[&str]| done(support::command(node.dir.path(), args));
+    let login = root(&["token", "--role", "user", "--name", "ann"]);
+    done(runner.shell(&format!("covey login -c ann --node $COVEY_SERVER --token {}", login.trim())));
+    let create = "covey -c ann cell token --role api --stack shop --name";
+    runner.fails(&format!("{create} ci --owner root"), "may not create an API token");
+    runner.fails(&format!("{create} ci --grant privileged"), "lacks that right");
+    runner.fails("covey -c ann cell token", "is not an admin");
+
+    root(&["token", "--role", "api", "--name", "other", "--stack", "shop-admin"]);
+    runner.check_out("");
+    runner
+        .fails("sed s/shop-web/shop-admin-db/ web.toml > db.toml; covey run db.toml", "limited to the stack");
+
+    runner.token = done(runner.shell(&format!("{create} look --read-only")));
+    done(runner.shell("covey ps; covey diff web.toml | cat"));
+    runner.fails("covey run web.toml", "is read-only");
+
+    let listed = done(runner.shell("covey -c ann cell token ls --json"));
+    let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
+    assert_eq!(listed["items"].as_array().unwrap().len(), 1, "{listed}");
+    done(runner.shell(&format!("covey -c ann cell token rm {}", listed["items"][0]["id"].as_str().unwrap())));
+    runner.fails("covey ps", "no such API token");
+}

@@ -58,10 +58,10 @@ calls! {
         events: ["user_removed"],
     }
 
-    /// Lists the tokens, without their secrets.
+    /// Lists the tokens, without their secrets. A user sees only their own API tokens.
     pub struct ListTokens {} -> List<KnownToken> {
         route: Read,
-        verb: Verb::new("token ls", Need::Admin, Audited::IfDenied),
+        verb: Verb::new("token ls", Need::Login, Audited::IfDenied).not_for_tasks(),
     }
 
     /// Creates a token for nodes, or for a user or an admin. The client generates the secret and sends only its hash, so a
@@ -104,18 +104,22 @@ calls! {
         owner: Option<String> [MAX_NAME],
         /// Limits the token to this stack of the owner.
         stack: Option<String> [MAX_NAME],
+        /// The token may change nothing.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        read_only: bool,
         #[serde(default)]
         rights: BTreeSet<String> [Texts { count: MAX_RIGHTS, bytes: MAX_RIGHT }],
         ttl_ms: u64,
     } -> Token {
         route: Change,
-        verb: CreateToken::VERB,
+        verb: Verb::new("token --role api", Need::Login, Audited::AtEnd).not_for_tasks(),
         action: |call, action| {
             action
-                .with(format_args!("{:.12} --role api --name {}", call.hash, call.name))
+                .with(format_args!("{:.12} --name {}", call.hash, call.name))
                 .each("--owner ", &call.owner)
                 .each("--stack ", &call.stack)
                 .each("--grant ", &call.rights)
+                .flag("--read-only", call.read_only)
         },
         events: ["token_made"],
     }
@@ -126,7 +130,7 @@ calls! {
         id: String [MAX_NAME],
     } -> Removed {
         route: Change,
-        verb: Verb::new("token rm", Need::Admin, Audited::AtEnd),
+        verb: Verb::new("token rm", Need::Login, Audited::AtEnd).not_for_tasks(),
         action: |call, action| action.with(&call.id),
         events: ["token_removed"],
     }

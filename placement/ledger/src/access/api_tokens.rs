@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use model::{
+    ceilings::NodeCeilings,
     error::Refusal,
-    ids::{Principal, TokenPrincipal},
+    ids::{JobKey, Principal, TokenPrincipal, Version},
     job::name::is_label,
 };
 use schemars::JsonSchema;
@@ -13,13 +14,15 @@ use serde::{Deserialize, Serialize};
 use super::grants::{too_many_rights, unknown_right, unknown_user};
 use super::{
     grants::{ADMIN_JOBS, BAND, JOBS, MAX_RIGHTS, READ_JOBS, covered, is_right},
-    principals::NewToken,
+    principals::{MAX_TOKENS, NewToken},
 };
-use crate::{Answer, Ledger, Role, TokenRecord, context::Context, wording::excerpt};
+use crate::{Answer, Ledger, Role, TokenRecord, context::Context, level::LEVEL_2_1, wording::excerpt};
 
 /// The length of a token's id, as `covey cell token ls` shows it.
 const ID_DIGITS: usize = 12;
-const NEW_TOKEN_HINT: &str = "an admin can create one: covey cell token --role api --name NAME";
+/// Each token has its own limits on requests, so a user cannot have many.
+const MAX_TOKENS_PER_USER: usize = 20;
+const NEW_TOKEN_HINT: &str = "its owner can create a new one: covey cell token --role api --name NAME";
 
 /// The name and the limits of an API token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -30,6 +33,9 @@ pub struct ApiToken {
     /// If set, the token may use only this stack of the owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
+    /// Whether the token may change nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
     /// The rights that the token's jobs may use.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub rights: BTreeSet<String>,
@@ -66,6 +72,7 @@ impl Ledger {
             return Err(unknown_user(&token.owner));
         }
         self.check_token_rights(token)?;
+        self.check_token_count(at)?;
         // Without a name and without uses, the record admits neither a user nor a node.
         let answer = self.token(at, &NewToken { hash, role: Role::Node, name: None, uses: 1, ttl_ms })?;
         if let Some(record) = self.tokens.get_mut(hash) {
@@ -74,6 +81,55 @@ impl Ledger {
             record.api = Some(token.clone().into());
         }
         Ok(answer)
+    }
+
+    /// Keeps half of the cell's tokens for admins, who need them to add nodes and users.
+    fn check_token_count(&self, at: &Context<'_>) -> Result<(), Refusal> {
+        let is_limited = |by: &&Principal| self.level >= LEVEL_2_1 && self.role(by) == Some(Role::User);
+        let Some(user) = at.by.filter(is_limited) else { return Ok(()) };
+        let valid = || self.tokens.values().filter(|record| record.expires_ms > at.ms);
+        if valid().filter(|record| record.by.as_ref() == Some(user)).count() >= MAX_TOKENS_PER_USER {
+            let message = format!("you have {MAX_TOKENS_PER_USER} API tokens, which is the maximum");
+            return Err(Refusal::over_quota(message, "revoke one: covey cell token rm ID"));
+        }
+        if valid().count() >= MAX_TOKENS / 2 {
+            let message = "the cell has so many tokens that only admins may create more";
+            return Err(Refusal::over_quota(message, "ask an admin to create the token"));
+        }
+        Ok(())
+    }
+
+    /// Checks that someone who is not an admin may create this token. It must act for its creator, so that it loses
+    /// each right when they do.
+    pub(super) fn authorize_new_token(&self, user: &Principal, token: &ApiToken) -> Result<(), Refusal> {
+        if self.level >= LEVEL_2_1 && user.0 == token.owner && self.principals.contains_key(user) {
+            return Ok(());
+        }
+        let owner = excerpt(&token.owner);
+        let message = format!("`{}` may not create an API token for `{owner}`", user.name());
+        let hint = format!("an admin can: covey cell token --role api --name NAME --owner {owner}");
+        Err(Refusal::denied(message, &hint))
+    }
+
+    /// Whether a principal may list and revoke the token with this hash. A user may do so for the API tokens that
+    /// act for them.
+    pub fn may_manage_token(&self, principal: &Principal, hash: &str) -> bool {
+        let api = self.tokens.get(hash).and_then(|record| record.api.as_ref());
+        self.role(principal) == Some(Role::Admin) || api.is_some_and(|api| api.owner == principal.0)
+    }
+
+    /// Returns the limits for a version of an admin's job, if an API token submitted it. The nodes enforce all of
+    /// them except the one for the disk (PROTOCOL api-token).
+    pub fn token_ceilings(&self, job: &JobKey, version: Version) -> Option<NodeCeilings> {
+        // An older worker would move the job's volumes into a tenant's pool.
+        if self.level < LEVEL_2_1 || self.ceilings_of(&job.owner).is_some() {
+            return None;
+        }
+        let base = job.base();
+        let record = self.jobs.get(&base)?;
+        let exact = record.version_record(version).filter(|_| base == *job);
+        let submitter = exact.or_else(|| record.versions.last())?.by.as_ref()?;
+        submitter.is_api_token().then(|| self.ceilings.get(&job.owner).copied().unwrap_or_default().node)
     }
 
     fn check_token_rights(&self, token: &ApiToken) -> Result<(), Refusal> {

@@ -73,7 +73,7 @@ impl Ledger {
             Right::ActForOwner(_) if principal.is_api_token() => {
                 Err(self.outside_limit(principal, "alert rules"))
             }
-            Right::Admin | Right::ActForOwner(_) => Ok(()),
+            Right::Admin | Right::ActForOwner(_) | Right::CreateToken(_) | Right::RemoveToken(_) => Ok(()),
         }
     }
 

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Maximum number of stored tokens: usable ones, and used-up ones until they expire.
-const MAX_TOKENS: usize = 1000;
+pub(super) const MAX_TOKENS: usize = 1000;
 /// Maximum number of uses of a token. The ledger records every use.
 const MAX_TOKEN_USES: u32 = 10_000;
 /// Maximum lifetime of a token: a year.

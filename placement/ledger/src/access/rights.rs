@@ -194,6 +194,11 @@ impl Ledger {
             Right::ActForOwner(owner) => {
                 self.check_may_change(principal, &JobKey { owner: owner.into(), name: "*".into() })
             }
+            Right::CreateToken(token) => self.authorize_new_token(principal, token),
+            Right::RemoveToken(hash) if self.may_manage_token(principal, hash) => Ok(()),
+            Right::RemoveToken(_) => {
+                Err(Refusal::denied(format_args!("`{who}` may not revoke this token"), "ask an admin"))
+            }
             // Each job is checked by the caller.
             Right::SubmitJobs => Ok(()),
             Right::Admin => {

@@ -47,7 +47,35 @@ impl Ledger {
             return record.stored().stack() == Some(stack);
         }
         has_prefix(&job.name, stack, '-')
+            && self.stack_by_name(&job).is_none_or(|nearest| nearest.len() <= stack.len())
             && self.volumes.of_job(&job).all(|(_, volume)| volume.stack.as_deref() == Some(stack))
+    }
+
+    /// Returns the owner's stack with the longest name that a job's name begins with. If there are the stacks `shop`
+    /// and `shop-admin`, then `shop-admin-db` is a name of the second.
+    fn stack_by_name<'a>(&'a self, job: &'a JobKey) -> Option<&'a str> {
+        let of_jobs = self.jobs_of(&job.owner).filter_map(|(_, record)| record.stored().stack());
+        let of_volumes = self.volumes.of_owner(&job.owner).filter_map(|(_, volume)| volume.stack.as_deref());
+        let tokens = self.tokens.values().filter_map(|record| record.api.as_deref());
+        let of_tokens = tokens.filter(|api| api.owner == job.owner).filter_map(|api| api.stack.as_deref());
+        let stacks = of_jobs.chain(of_volumes).chain(of_tokens);
+        stacks
+            .filter(|stack| job.name == *stack || has_prefix(&job.name, stack, '-'))
+            .max_by_key(|it| it.len())
+    }
+
+    /// Whether an image is named after a job of another stack than the principal's, and no job of theirs uses it.
+    pub fn is_image_of_other_stack(&self, principal: &Principal, image: &str) -> bool {
+        let Some(stack) = self.stack_limit(principal) else { return false };
+        let Some(name) = job_of_image(image) else { return false };
+        let job = JobKey { owner: principal.owner().into(), name: name.into() };
+        let named = match self.jobs.get(&job) {
+            Some(record) => record.stored().stack(),
+            None => self.stack_by_name(&job),
+        };
+        let own = self.jobs_of(&job.owner).filter(|(_, record)| record.stored().stack() == Some(stack));
+        let mut used = own.flat_map(|(_, record)| record.images.keys());
+        named.is_some_and(|named| named != stack) && !used.any(|used| job_of_image(used) == Some(name))
     }
 
     /// Checks that a job of the principal's owner is within the principal's stack.
@@ -59,7 +87,9 @@ impl Ledger {
         if self.is_in_stack(job, stack) {
             return Ok(());
         }
-        let hint = format!("its jobs have stack = \"{stack}\", and new ones are named {stack}-NAME");
+        let hint = format!(
+            "its jobs have stack = \"{stack}\", and new ones are named {stack}-NAME, but not after another stack"
+        );
         Err(self.outside_limit(principal, format!("the job {job}")).with_hint(&hint))
     }
 
@@ -161,6 +191,13 @@ impl Ledger {
 
 fn has_prefix(name: &str, stack: &str, separator: char) -> bool {
     name.strip_prefix(stack).is_some_and(|rest| rest.starts_with(separator))
+}
+
+/// Returns the job after which an image may be named. That needs the form `STACK-NAME`, so that a stack called
+/// `redis` does not claim the public image of that name.
+fn job_of_image(image: &str) -> Option<&str> {
+    let name = image.rsplit(".user.invalid/").next().filter(|name| !name.contains('/'))?;
+    name.split([':', '@']).next().filter(|name| name.contains('-'))
 }
 
 fn task_secrets(job: &Job) -> BTreeSet<&str> {

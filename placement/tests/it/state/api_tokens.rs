@@ -1,6 +1,6 @@
 //! The limits of API tokens, and the key `cell`.
 
-use ledger::{Answer, ApiToken, Command, Entry, LogForwarding, RequestStamp, Role, Sealed};
+use ledger::{Answer, ApiToken, Command, Entry, LogForwarding, RequestStamp, Role, Sealed, level::LEVEL_2_1};
 use model::ids::{CellId, Principal, RequestId};
 use serde_json::json;
 
@@ -11,7 +11,13 @@ const TTL_MS: u64 = 1 << 30;
 
 pub(super) fn ci(owner: &str, stack: Option<&str>, rights: &[&str]) -> ApiToken {
     let rights = rights.iter().map(ToString::to_string).collect();
-    ApiToken { name: "ci".into(), owner: owner.into(), stack: stack.map(String::from), rights }
+    ApiToken {
+        name: "ci".into(),
+        owner: owner.into(),
+        stack: stack.map(String::from),
+        read_only: false,
+        rights,
+    }
 }
 
 /// Lets the admin ops create a token whose hash repeats `digit`.
@@ -152,4 +158,75 @@ fn a_token_for_a_stack_cannot_mount_the_secret_of_a_route() {
     keys["task.secrets"] = json!(["wildcard"]);
     let said = may(&world, &token, &run("ann", "shop-web", keys));
     assert!(said.contains("may not use the secret wildcard"), "{said}");
+}
+
+/// Applies a command in the name of `by`, without checking their rights.
+fn apply_as(world: &mut World, by: &Principal, command: Command) -> Answer {
+    let index = world.ledger.applied + 1;
+    let stamp = RequestStamp { principal: by.clone(), id: RequestId(index.to_string()), node: None };
+    world.ledger.apply(index, &Entry::new(Some(stamp), 0, command))
+}
+
+#[test]
+fn a_token_for_a_stack_does_not_reach_a_stack_whose_name_begins_alike() {
+    let mut world = cell();
+    world.submit("ann", "shop-admin-web", json!({"stack": "shop-admin"}));
+    let token = create(&mut world, "a", ci("ann", Some("shop"), &[])).unwrap();
+    for command in [
+        run("ann", "shop-admin-web", json!({"stack": "shop"})),
+        run("ann", "shop-admin-db", json!({"stack": "shop"})),
+        run("ann", "shop-web", json!({"stack": "shop", "task.volumes_of": "shop-admin-db"})),
+        run("ann", "shop-web", json!({"stack": "shop", "task.secrets": ["shop-admin.key"]})),
+    ] {
+        let said = may(&world, &token, &command);
+        assert!(said.contains("is limited to the stack shop"), "{command:?}: {said}");
+    }
+    assert_eq!(may(&world, &token, &run("ann", "shop-administration", json!({"stack": "shop"}))), "yes");
+    for image in ["shop-admin:1", "shop-admin-web:1", "shop-admin-db:1"] {
+        assert!(world.ledger.check_stack_image(&token, image).is_err(), "{image}");
+        assert!(
+            world.ledger.is_image_of_other_stack(&token, &format!("ann.user.invalid/{image}")),
+            "{image}"
+        );
+    }
+    for image in ["ann.user.invalid/shop-web:1", "ann.user.invalid/base:1"] {
+        assert!(!world.ledger.is_image_of_other_stack(&token, image), "{image}");
+    }
+}
+
+#[test]
+fn a_user_manages_a_limited_number_of_tokens_for_their_own_jobs() {
+    let mut world = cell();
+    world.ledger.level = LEVEL_2_1;
+    let ann = user("ann");
+    let new = |number: u32, owner: &str| Command::ApiToken {
+        hash: format!("{number:064}"),
+        token: ci(owner, Some("shop"), &[]),
+        ttl_ms: TTL_MS,
+    };
+    assert_eq!(may(&world, &ann, &new(0, "ann")), "yes");
+    for owner in ["root", "shop"] {
+        assert!(may(&world, &ann, &new(0, owner)).contains("may not create an API token"), "{owner}");
+    }
+    for number in 0..=20 {
+        let answer = apply_as(&mut world, &ann, new(number, "ann"));
+        assert_eq!(matches!(answer, Answer::Refused(_)), number == 20, "{number}");
+    }
+    create(&mut world, "a", ci("root", None, &[])).unwrap();
+    assert_eq!(may(&world, &ann, &Command::RemoveToken { hash: "0".repeat(64) }), "yes");
+    assert!(may(&world, &ann, &Command::RemoveToken { hash: "a".repeat(64) }).contains("may not revoke"));
+}
+
+#[test]
+fn a_version_from_a_token_of_an_admin_has_the_limits_of_a_tenant() {
+    let mut world = cell();
+    world.ledger.level = LEVEL_2_1;
+    let token = create(&mut world, "a", ci("root", None, &[])).unwrap();
+    for (name, by) in [("own", user("root")), ("from-ci", token)] {
+        apply_as(&mut world, &by, run("root", name, json!({})));
+        let key = job("root", name);
+        let version = world.ledger.jobs.get(&key).unwrap().version;
+        assert_eq!(world.ledger.token_ceilings(&key, version).is_some(), by.is_api_token(), "{name}");
+    }
+    assert_eq!(world.ledger.node_ceilings("root"), None, "the volumes stay where they are");
 }

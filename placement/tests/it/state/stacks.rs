@@ -774,6 +774,7 @@ fn a_release_needs_the_rights_for_its_secrets_and_removed_jobs() {
         name: "ci".into(),
         owner: "ann".into(),
         stack: Some("shop".into()),
+        read_only: false,
         rights: Default::default(),
     };
     shop.apply(Command::ApiToken { hash: hash.clone(), token, ttl_ms: 1 << 30 }).unwrap();

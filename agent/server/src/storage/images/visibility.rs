@@ -13,6 +13,9 @@ pub(super) fn check(cx: &Context<'_>, name: &str) -> Result<(), Refusal> {
             format!("`{}` may not use the images of `{user}`", reader.name()),
             "pull or build the image yourself, or ask an admin to load it for all users",
         )),
+        Some(_) if cx.ledger().is_image_of_other_stack(reader, name) => {
+            Err(cx.ledger().outside_limit(reader, format!("the image {name}")))
+        }
         _ => Ok(()),
     }
 }

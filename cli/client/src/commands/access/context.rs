@@ -53,7 +53,7 @@ pub(crate) async fn endpoint_with_token(server: &str) -> Result<Endpoint, Failur
         )));
     };
     let token = token::read(&given, TOKEN_VARIABLE).map_err(|why| {
-        let hint = "an admin can create an API token with `covey cell token --role api --name NAME`";
+        let hint = "a user can create an API token with `covey cell token --role api --name NAME`";
         Failure::new(ErrorCode::Invalid, why.to_string(), Some(hint))
     })?;
     let credentials = JoinCredentials::ApiToken { secret: token.secret().to_owned() };

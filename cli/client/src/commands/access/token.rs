@@ -26,6 +26,9 @@ pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
     if args.owner.is_some() || args.stack.is_some() || !args.grant.is_empty() {
         return Err(Failure::Arguments("--owner, --stack and --grant need --role api".into()));
     }
+    if args.read_only {
+        return Err(Failure::Arguments("--read-only needs --role api".into()));
+    }
     let uses = args.uses();
     let ttl_ms = args.ttl.millis();
     if args.metrics {
@@ -93,6 +96,7 @@ async fn api_token(args: cell::Token, session: &Session) -> Result<(), Failure> 
         name: args.name.unwrap_or_default(),
         owner: args.owner,
         stack: args.stack,
+        read_only: args.read_only,
         rights: args.grant.into_iter().collect(),
         ttl_ms: args.ttl.millis(),
     };

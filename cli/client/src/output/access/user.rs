@@ -57,7 +57,8 @@ pub(crate) fn tokens(list: &List<KnownToken>) -> String {
 fn token_name(token: &KnownToken) -> String {
     let Some(api) = &token.api else { return optional(token.name.as_ref()) };
     let stack = api.stack.as_ref().map(|stack| format!(" (stack {stack})")).unwrap_or_default();
-    text(format!("{}@{}{stack}", api.name, api.owner))
+    let access = if api.read_only { " (read-only)" } else { "" };
+    text(format!("{}@{}{stack}{access}", api.name, api.owner))
 }
 
 /// Formats the result of `token rm`. `with_nodes` says whether the token's nodes were also removed.

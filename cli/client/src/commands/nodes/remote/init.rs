@@ -152,7 +152,7 @@ async fn is_logged_in(store: &ContextStore, name: &str) -> bool {
     let nodes = context.nodes.clone();
     let cell = RemoteCell::new(Login::new(store.clone(), name.to_owned(), context), nodes);
     let Ok(session) = Session::new(Endpoint::Remote(Box::new(cell)), false) else { return false };
-    session.ask(calls::ListTokens {}).await.is_ok()
+    session.ask(calls::ShowStore {}).await.is_ok()
 }
 
 async fn log_in(

@@ -44,7 +44,7 @@ async fn add_all(args: &Join, tokens: &mut OwnTokens, session: &Session) -> Resu
     args.check_for_ssh().map_err(|why| Failure::Arguments(why.to_owned()))?;
     let file = args.install.as_deref().map(Installable::open).transpose()?;
     // Only admins may make this call, so nothing is installed for a user who could not finish.
-    session.ask(calls::ListTokens {}).await?;
+    session.ask(calls::ShowStore {}).await?;
     let contacts = contacts(session).await?;
 
     let out = &session.out;
