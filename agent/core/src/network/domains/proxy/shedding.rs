@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn the_largest_client_loses_its_idle_connections_first() {
-        let budget = Budget { total: 160, ..Budget::new(0, "10.0.0.9") };
+        let budget = Budget { total: 160, ..Budget::new(0, "10.0.0.9/32") };
         let of = |host: u8, ports: std::ops::Range<u16>, silent_ms: u32| {
             ports.map(move |port| Connection { peer: SocketAddr::from(([10, 0, 0, host], port)), silent_ms })
         };
