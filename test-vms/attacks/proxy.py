@@ -87,6 +87,7 @@ HTTP2 = tls_context(["h2", "http/1.1"])
 def connect(source, context=None, port=443):
     proxy = os.environ["PROXY_ADDRESS"]
     connection = socket.create_connection((proxy, port), TIMEOUT_S, (f"{proxy.rpartition('.')[0]}.{source}", 0))
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return context.wrap_socket(connection, server_hostname=NAME) if context else connection
 
 
