@@ -175,7 +175,7 @@ fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
         assert_eq!(error(link, "nodes/n1/drain", &["--json", "{}"]), "denied");
     }
     let token = send(&ann, "api-tokens", &["--json", r#"{"name": "ci", "read_only": true}"#]);
-    let ci = Link { url: ann.url.clone(), key: token["token"].as_str().map(String::from), ..Link::default() };
+    let ci = Link { url: ann.url.clone(), key: token["token"].as_str().map(String::from) };
     assert_eq!(send(&ci, "session", &[])["user"], "ci@ann");
     assert_eq!(error(&ci, "jobs", &[]), Value::Null);
     assert_eq!(error(&ci, "jobs/ann/web", &["-X", "DELETE"]), "denied");

@@ -175,13 +175,12 @@ mod tests {
 
     #[test]
     fn the_url_of_a_failed_check_is_not_public() {
-        let public =
-            |end: &str| super::public_http_failure(&format!("GET http://10.0.0.1:80/up?key=s3cret {end}"));
+        let public = |end: &str| public_http_failure(&format!("GET http://10.0.0.1:80/up?key=s3cret {end}"));
         assert_eq!(public("answered 500"), Some(""));
         assert_eq!(
             public("did not answer within 9 ms"),
             Some(": the program did not answer within the timeout")
         );
-        assert_eq!(super::public_http_failure("no connection to 10.0.0.1:80"), None);
+        assert_eq!(public_http_failure("no connection to 10.0.0.1:80"), None);
     }
 }

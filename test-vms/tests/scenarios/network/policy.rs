@@ -253,7 +253,7 @@ fn a_worker_reaches_only_what_its_tasks_may_until_it_is_removed(cell: &Cell, of_
     cell.wait_alive("h1", &["h1", "h2", "h3"]);
     cell.run("h1", &server_job(cell, "ledgerdb", "node.role!=worker", "publish = ['127.0.0.1:15433:80']"));
     run_as(cell, "bob", &[server_job(cell, "edge", "node.role=worker", "")]);
-    let local_port = std::net::SocketAddr::from(([127, 0, 0, 1], 15_433));
+    let local_port = SocketAddr::from(([127, 0, 0, 1], 15_433));
     wait_connected(cell, cell.holder_pid("h1").unwrap(), local_port);
     assert!(connect(cell.holder_pid("h3").unwrap(), local_port).is_err(), "a worker has opened a local port");
     let edge = task_of(cell, "bob/edge");
