@@ -106,7 +106,7 @@ def scenario(cell):
     cell.run(SITE, wait=True)
     answers(cell, f"https://open.test{PAGE}")
     check(fetch(cell, site).status == 503, "a missing checker refuses everybody")
-    cell.expect("its checker root/login does not exist", "why wiki")
+    cell.expect("its checker root/login does not exist", "doctor")
 
     cell.run(PROVIDER, wait=True)
     answers(cell, "http://id.test/.well-known/openid-configuration")
@@ -135,7 +135,7 @@ def scenario(cell):
     cell.until(lambda: fetch(cell, site, cookie).status == 502, "a dead checker to refuse a user")
     cell.covey("stop login")
     cell.until(lambda: fetch(cell, site, cookie).status == 503, "a stopped checker to refuse a user")
-    problem = cell.expect("its checker root/login is stopped", "why wiki")
+    problem = cell.expect("its checker root/login is stopped", "doctor")
     cell.follow(problem, "covey start")
     cell.covey("set login count=1")
     cell.until(lambda: fetch(cell, site, cookie).status == 200, "the user to be admitted again")
