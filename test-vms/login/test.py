@@ -106,7 +106,7 @@ def scenario(cell):
     cell.run(SITE, wait=True)
     answers(cell, f"https://open.test{PAGE}")
     check(fetch(cell, site).status == 503, "a missing checker refuses everybody")
-    cell.expect("its checker root/login does not exist", "doctor")
+    cell.expect("its checker root/login does not exist", "why wiki")
 
     cell.run(PROVIDER, wait=True)
     answers(cell, "http://id.test/.well-known/openid-configuration")

@@ -40,7 +40,7 @@ use crate::{cell::recovery::names, fair, monitoring::alerts::messages};
 pub(crate) use model::util::text::list;
 
 pub(crate) use self::brake::brake;
-pub use self::domains::{failing_domains, list_domains};
+pub use self::domains::{failing_checkers, failing_domains, list_domains};
 pub use self::node::CANNOT_FORWARD_LOGS;
 pub(crate) use self::voters::without_placer;
 

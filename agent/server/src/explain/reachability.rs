@@ -105,6 +105,7 @@ pub(crate) async fn route_problems(examiner: &Examiner, job: &JobKey, asker: &st
     // The other findings may name the domains of other owners.
     let of_proxy = findings.into_iter().filter(|finding| finding.kind == ProblemKind::Proxy);
     problems.extend(of_proxy.map(name_problem));
+    problems.extend(doctor::failing_checkers(&examiner.cell.state(), job).into_iter().map(name_problem));
     problems
 }
 

@@ -2,7 +2,7 @@
 
 use api::documents::domains::{CertificateState, DomainRoute};
 use ledger::{JobRoute, Ledger, SecretKey};
-use model::job::domain::Tls;
+use model::{ids::JobKey, job::domain::Tls};
 
 use super::{Problem, ProblemKind, approximate_duration, at_risk, note};
 use crate::{
@@ -59,6 +59,11 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Problem> {
     found.extend(closed_path_notes(domains));
     found.extend(loop_findings(domains));
     found
+}
+
+/// Returns a problem for each route of a running job whose checker cannot be asked.
+pub fn failing_checkers(ledger: &Ledger, job: &JobKey) -> Vec<Problem> {
+    ledger.routes().iter().filter(|it| it.job == *job && !it.is_stopped).filter_map(checker_finding).collect()
 }
 
 /// Reports a route that refuses everybody, because the proxy cannot ask its checker.
