@@ -47,6 +47,11 @@ impl ApiToken {
     }
 }
 
+/// Whether the recorded author of a change is an API token. Records have `NAME@OWNER`, without the token's id.
+pub(super) fn names_api_token(author: &Principal) -> bool {
+    author.0.contains('@')
+}
+
 impl Ledger {
     pub(crate) fn create_api_token(
         &mut self,
@@ -129,7 +134,7 @@ impl Ledger {
         let record = self.jobs.get(&base)?;
         let exact = record.version_record(version).filter(|_| base == *job);
         let submitter = exact.or_else(|| record.versions.last())?.by.as_ref()?;
-        submitter.is_api_token().then(|| self.ceilings.get(&job.owner).copied().unwrap_or_default().node)
+        names_api_token(submitter).then(|| self.ceilings.get(&job.owner).copied().unwrap_or_default().node)
     }
 
     fn check_token_rights(&self, token: &ApiToken) -> Result<(), Refusal> {

@@ -15,6 +15,7 @@ use model::{
 };
 use serde_json::Value;
 
+use super::api_tokens::names_api_token;
 use crate::{JobRecord, Ledger, Role, level::LEVEL_2_1};
 
 /// Prefix of the right to serve a domain and all names below it.
@@ -169,7 +170,7 @@ impl Ledger {
 
     /// Whether `by` submits a job for an admin without being one. Nodes treat such a job's claims like a tenant's.
     pub(crate) fn is_delegate(&self, by: &Principal, owner: &str) -> bool {
-        let is_user = by.is_api_token() || by.is_task() || self.role(by) == Some(Role::User);
+        let is_user = names_api_token(by) || by.is_task() || self.role(by) == Some(Role::User);
         self.level >= LEVEL_2_1 && is_user && self.is_admin_owner(owner)
     }
 }
@@ -179,7 +180,7 @@ impl JobRecord {
     pub fn has_delegated_claims(&self) -> bool {
         // covey 2.0 has recorded only who submitted each version.
         let mut submitters = self.versions.iter().filter_map(|version| version.by.as_ref());
-        self.is_delegated || submitters.any(Principal::is_api_token)
+        self.is_delegated || submitters.any(names_api_token)
     }
 }
 

@@ -1,11 +1,13 @@
 //! The limits of API tokens, and the key `cell`.
 
-use ledger::{Answer, ApiToken, Command, Entry, LogForwarding, RequestStamp, Role, Sealed, level::LEVEL_2_1};
+use ledger::{
+    Answer, ApiToken, Command, Entry, Expect, LogForwarding, RequestStamp, Role, Sealed, level::LEVEL_2_1,
+};
 use model::ids::{CellId, Principal, RequestId};
 use serde_json::json;
 
 use super::identity::{cell, grant, lacks, may, run, user};
-use crate::world::{World, job};
+use crate::world::{World, document, job};
 
 const TTL_MS: u64 = 1 << 30;
 
@@ -200,7 +202,7 @@ fn a_user_manages_a_limited_number_of_tokens_for_their_own_jobs() {
     world.ledger.level = LEVEL_2_1;
     let ann = user("ann");
     let new = |number: u32, owner: &str| Command::ApiToken {
-        hash: format!("{number:064}"),
+        hash: format!("f{number:063}"),
         token: ci(owner, Some("shop"), &[]),
         ttl_ms: TTL_MS,
     };
@@ -213,7 +215,7 @@ fn a_user_manages_a_limited_number_of_tokens_for_their_own_jobs() {
         assert_eq!(matches!(answer, Answer::Refused(_)), number == 20, "{number}");
     }
     create(&mut world, "a", ci("root", None, &[])).unwrap();
-    assert_eq!(may(&world, &ann, &Command::RemoveToken { hash: "0".repeat(64) }), "yes");
+    assert_eq!(may(&world, &ann, &Command::RemoveToken { hash: format!("f{:063}", 0) }), "yes");
     assert!(may(&world, &ann, &Command::RemoveToken { hash: "a".repeat(64) }).contains("may not revoke"));
 }
 
@@ -223,8 +225,10 @@ fn a_version_from_a_token_of_an_admin_has_the_limits_of_a_tenant() {
     world.ledger.level = LEVEL_2_1;
     let token = create(&mut world, "a", ci("root", None, &[])).unwrap();
     for (name, by) in [("own", user("root")), ("from-ci", token)] {
-        apply_as(&mut world, &by, run("root", name, json!({})));
         let key = job("root", name);
+        let images = [("hello:1".into(), "sha256:00".into())].into();
+        let command = Command::submit(key.clone(), document(name, json!({})), images, Expect::Any);
+        apply_as(&mut world, &by, command);
         let version = world.ledger.jobs.get(&key).unwrap().version;
         assert_eq!(world.ledger.token_ceilings(&key, version).is_some(), by.is_api_token(), "{name}");
     }
