@@ -251,8 +251,10 @@ fn what_an_admin_pushes_or_mounts_is_private_until_they_load_it() {
     for image in private {
         let name = image["reference"].as_str().unwrap();
         let repository = name.split(':').next().unwrap();
-        for reference in [name.to_owned(), format!("{repository}@{}", image["digest"].as_str().unwrap())] {
-            let file = job("hello:1", &format!("{{ path = '/conf', image = '{reference}' }}"));
+        let by_digest = format!("{repository}@{}", image["digest"].as_str().unwrap());
+        let mount = format!("{{ path = '/conf', image = '{by_digest}' }}");
+        for (image, volumes) in [(name, ""), (by_digest.as_str(), ""), ("hello:1", mount.as_str())] {
+            let file = job(image, volumes);
             assert_refused(eve.command(&["run", &file]), "has no access");
             assert_refused(ci(&["run", &file]), "has no access");
         }
