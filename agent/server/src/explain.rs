@@ -52,8 +52,12 @@ impl ReadHandler for calls::ExplainJob {
             let scaling = core.scaling_status(&job);
             Box::new(move |seen, coverage| {
                 let cell = cell?;
-                let why = question.why_job(&job, &cell, &rows, seen, coverage)?;
+                let mut why = question.why_job(&job, &cell, &rows, seen, coverage)?;
                 let may_read = seen.ledger.may_read_job(&question.stamp.principal, &job);
+                if !may_read {
+                    why.diagnoses.clear();
+                    why.list.items.iter_mut().for_each(Why::hide_failure);
+                }
                 let names =
                     reachability::missing_public_node(&cell, &job).filter(|_| may_read).map(|it| vec![it]);
                 Ok(WhyJob { scaling: scaling.filter(|_| may_read), mirrors, names, ..why })
@@ -105,7 +109,10 @@ impl ReadHandler for calls::ExplainTask {
                 let whys = question.why_each(&job, &cell, &rows, false);
                 let diagnosis = question.diagnose(&job, &cell, &rows, &whys).pop();
                 let why = whys.into_iter().next().map(|why| Why { diagnosis, mirror, ..why });
-                let document = why.ok_or_else(|| no_such_task(&seen.ledger, &job, self.index))?;
+                let mut document = why.ok_or_else(|| no_such_task(&seen.ledger, &job, self.index))?;
+                if !seen.ledger.may_read_job(&question.stamp.principal, &job) {
+                    document.hide_failure();
+                }
                 Ok(Single { coverage, document })
             })
         })

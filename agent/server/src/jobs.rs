@@ -59,8 +59,11 @@ impl ReadHandler for calls::ListJobs {
         Query::from_state(move |core| {
             let mut jobs = core.jobs();
             Box::new(move |seen, coverage| {
-                for job in jobs.iter_mut().filter(|job| !seen.ledger.may_read(&principal, &job.owner)) {
-                    job.hide_domains();
+                for job in &mut jobs {
+                    let key = JobKey { owner: job.owner.clone(), name: job.name.clone() };
+                    if !seen.ledger.may_read_job(&principal, &key) {
+                        job.hide_private();
+                    }
                 }
                 Ok(list(seen, coverage, jobs))
             })

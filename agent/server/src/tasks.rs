@@ -14,9 +14,13 @@ use agent_member::{
 use agent_node::runner::Containers;
 use api::{
     calls,
-    documents::{Single, change::StoppedHere, endpoint::Service},
+    documents::{Single, change::StoppedHere, endpoint::Service, task::Task},
 };
-use model::{error::Refusal, ids::JobKey};
+use ledger::Ledger;
+use model::{
+    error::Refusal,
+    ids::{JobKey, Principal},
+};
 use tokio::time::{Instant, sleep};
 
 use self::{endpoints::Directory, logs::reader};
@@ -44,16 +48,29 @@ impl Tasks {
     }
 }
 
+fn for_reader(mut task: Task, ledger: &Ledger, reader: &Principal) -> Task {
+    let job = JobKey { owner: task.owner.clone(), name: task.job.clone() };
+    if !ledger.may_read_job(reader, &job) {
+        task.hide_failure();
+    }
+    task
+}
+
 impl ReadHandler for calls::ListTasks {
     type State = ();
 
     fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
         let job = self.job.map(|job| cx.key(&job));
+        let reader = cx.stamp.principal.clone();
         Query::from_state(move |core| {
             let rows = job.as_ref().map_or_else(|| core.tasks(), |job| core.job_tasks(job));
             Box::new(move |seen, coverage| match job {
                 Some(job) if !seen.ledger.jobs.contains_key(&job) => Err(Refusal::no_job(&job)),
-                _ => Ok(list(seen, coverage, rows.iter().map(documents::task).collect())),
+                _ => {
+                    let tasks =
+                        rows.iter().map(|row| for_reader(documents::task(row), &seen.ledger, &reader));
+                    Ok(list(seen, coverage, tasks.collect()))
+                }
             })
         })
     }
@@ -64,10 +81,13 @@ impl ReadHandler for calls::ShowTask {
 
     fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
         let job = cx.key(&self.job);
+        let reader = cx.stamp.principal.clone();
         Query::from_state(move |core| {
             let rows = core.job_tasks(&job);
             Box::new(move |seen, coverage| match rows.iter().find(|row| row.key.index == self.index) {
-                Some(row) => Ok(Single { coverage, document: documents::task(row) }),
+                Some(row) => {
+                    Ok(Single { coverage, document: for_reader(documents::task(row), &seen.ledger, &reader) })
+                }
                 None => Err(no_such_task(&seen.ledger, &job, self.index)),
             })
         })

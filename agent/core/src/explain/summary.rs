@@ -16,7 +16,7 @@ use api::observe::{
 use ledger::JobRecord;
 use model::{
     ids::{Activation, JobKey, NodeId, Uid},
-    problem::{Problem, Severity},
+    problem::{Problem, ProblemKind, Severity},
     resources::MEMORY,
     time::Now,
 };
@@ -146,7 +146,12 @@ impl Survey {
             let line = lines.find(|(failed, _)| Some(failed.run.key) == task);
             let of_check = found.check_output.clone().filter(|_| is_readable);
             let last_line = of_check.or_else(|| line.map(|(_, line)| line.clone()));
-            Problem { last_line, ..for_reader(found.problem.clone(), may_read) }
+            let mut problem = Problem { last_line, ..for_reader(found.problem.clone(), may_read) };
+            if !is_readable && problem.job.is_some() && FAILURES.contains(&problem.kind) {
+                // What the node has observed follows the first colon or semicolon.
+                problem.cause.truncate(problem.cause.find([':', ';']).unwrap_or(problem.cause.len()));
+            }
+            problem
         };
         first_problems(problems, MAX_PROBLEMS).map(show).collect()
     }
@@ -256,7 +261,11 @@ impl Survey {
             let task = census.wanted.template(index.unwrap_or(0));
             overview.env = task.iter().flat_map(|task| task.env.keys().cloned()).collect();
         } else {
-            overview.job.job.hide_domains();
+            overview.job.job.hide_private();
+            overview.tasks.iter_mut().for_each(api::documents::task::Task::hide_failure);
+            for run in overview.schedule.iter_mut().flat_map(|schedule| &mut schedule.runs) {
+                run.reason = None;
+            }
             overview.update.iter_mut().for_each(updates::redact);
         }
         Some(overview)
@@ -286,6 +295,15 @@ impl Survey {
         })
     }
 }
+
+/// The problems whose causes quote a failure.
+const FAILURES: [ProblemKind; 5] = [
+    ProblemKind::Failing,
+    ProblemKind::Failed,
+    ProblemKind::Restarting,
+    ProblemKind::Unhealthy,
+    ProblemKind::UpdateFailed,
+];
 
 fn for_reader(problem: Problem, may_read: MayRead<'_>) -> Problem {
     problem.for_reader(|job| may_read(&job.owner))

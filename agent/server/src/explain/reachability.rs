@@ -145,7 +145,10 @@ fn failed_ports(service: &Service, nodes: &[NodeDiagnosis]) -> Vec<NameProblem> 
     let mut problems = Vec::new();
     for (FailedPort { port, error }, nodes) in failures {
         let text = format!("the published port {port} cannot be opened on {}: {error}", nodes.join(", "));
-        let hint = "publish another port, or stop the program that uses it".into();
+        // A port that the node withholds has its own advice in the error.
+        let alternative =
+            if error.contains("released_ports") { "" } else { ", or stop the program that uses it" };
+        let hint = format!("publish another port{alternative}");
         problems.push(NameProblem { text, nodes, hint });
     }
     problems

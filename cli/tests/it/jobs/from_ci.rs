@@ -135,6 +135,23 @@ fn a_token_takes_neither_an_outside_domain_nor_the_port_of_a_program() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn a_failure_tells_a_stranger_nothing_about_the_job() {
+    let node = Node::start("cpu=2,memory=1GiB");
+    let runner = Runner::new(&node);
+    let file = node.dir.path().join("typo.toml");
+    fs::write(&file, "name = 'typo'\n[task]\nimage = 'file:///bin/busybox'\ncommand = ['/private-program']")
+        .unwrap();
+    assert!(node.covey(&["run", "--detach", file.to_str().unwrap()]).status.success());
+    for words in ["why root/typo", "why root/typo/0", "why", "ps --all", "task ls --all", "show root/typo"] {
+        let args: Vec<&str> = words.split(' ').chain(["--json"]).collect();
+        until(words, || text(&node.covey(&args)).contains("private-program"));
+        let seen = text(&runner.shell(&format!("covey {words} --json")).output().unwrap());
+        assert!(seen.contains("typo") && !seen.contains("private-program"), "{words}: {seen}");
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn a_token_creates_no_credentials_and_its_certificate_ends_with_it() {
     let node = Node::start("cpu=2,memory=1GiB");
     let runner = Runner::new(&node);

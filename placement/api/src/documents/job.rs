@@ -82,8 +82,15 @@ pub struct JobSummary {
 }
 
 impl JobSummary {
-    /// Removes the domains from `urls`, for a user who may not read the job. Their paths may be secret.
-    pub fn hide_domains(&mut self) {
+    /// Removes the domains and the details of failures, for a user who may not read the job. They can name secret
+    /// paths, programs and registries.
+    pub fn hide_private(&mut self) {
+        if !matches!(self.state.known(), Some(JobState::Waiting | JobState::Blocked)) {
+            self.reason = None;
+        }
+        if let Some(problem) = &mut self.backup_problem {
+            *problem = "a backup is missing or has failed".to_owned();
+        }
         // Only the URL of a published port has a second colon.
         self.urls.retain(|url| url.matches(':').count() > 1);
     }
@@ -319,6 +326,15 @@ pub enum SettledState {
     Never,
 }
 
+impl JobUpdate {
+    /// Removes why the update has failed, for a user who may not read the job.
+    pub fn hide_failure(&mut self) {
+        if self.why.take().is_some() {
+            self.text = "the update was halted or rolled back".to_owned();
+        }
+    }
+}
+
 impl Settled {
     /// Whether a client can stop waiting, because the job has settled or never will.
     pub fn is_decided(&self) -> bool {
@@ -332,7 +348,13 @@ impl JobDetails {
     ///
     /// `summary` must stay hidden, because a short password could be guessed from its hash of the document.
     pub fn public_view(mut self) -> JobDetails {
-        self.job.hide_domains();
+        self.job.hide_private();
+        self.settled.reason = None;
+        self.tasks.iter_mut().for_each(Task::hide_failure);
+        self.update.iter_mut().for_each(JobUpdate::hide_failure);
+        for run in self.schedule.iter_mut().flat_map(|schedule| &mut schedule.runs) {
+            run.reason = None;
+        }
         JobDetails {
             coverage: public(self.coverage),
             job: public(self.job),
@@ -365,7 +387,11 @@ impl JobDetails {
         }
         if !self.document.is_object() {
             let owner = &self.job.owner;
-            let hint = format!("an admin can grant it: covey user grant {user} jobs:{owner}");
+            // Only a token for another stack is refused a job of its own owner.
+            let hint = match user == owner {
+                true => "an API token for a stack reaches only the jobs of that stack".to_owned(),
+                false => format!("an admin can grant it: covey user grant {user} jobs:{owner}"),
+            };
             let message = format_args!("you may not change the jobs of `{owner}`");
             return Err(Refusal::new(ErrorCode::Denied, message, Some(&hint)));
         }

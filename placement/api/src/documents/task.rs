@@ -76,6 +76,15 @@ pub struct Task {
     pub oom_kills: u64,
 }
 
+impl Task {
+    /// Removes the reason, unless the task merely waits for a node. This is for a user who may not read the job.
+    pub fn hide_failure(&mut self) {
+        if self.symptom.is_some() || !self.condition.is(Condition::Pending) {
+            self.reason = None;
+        }
+    }
+}
+
 /// The state of a task together with its health. The CLI and the page show this word. Worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

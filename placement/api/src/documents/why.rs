@@ -55,6 +55,17 @@ pub struct Diagnosis {
     pub fixes: Vec<Fix>,
 }
 
+impl Why {
+    /// Removes what describes a failure, for a user who may not read the job.
+    pub fn hide_failure(&mut self) {
+        self.diagnosis = None;
+        if !self.condition.is(Condition::Pending) {
+            self.reason = None;
+            self.fixes.clear();
+        }
+    }
+}
+
 impl Diagnosis {
     /// Whether this explains the current state of a task.
     pub fn explains(&self, index: u32) -> bool {

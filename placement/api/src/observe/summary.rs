@@ -131,7 +131,7 @@ impl JobLine {
     #[must_use]
     pub fn for_reader(mut self, may_read: &dyn Fn(&str) -> bool) -> JobLine {
         if !may_read(&self.job.owner) {
-            self.job.hide_domains();
+            self.job.hide_private();
         }
         self
     }

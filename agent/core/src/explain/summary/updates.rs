@@ -34,6 +34,7 @@ pub(super) fn needs_decision(census: &Census<'_>) -> bool {
 
 /// Removes the fields that require read access to the job.
 pub(super) fn redact(update: &mut UpdateProgress) {
+    update.update.hide_failure();
     update.by = None;
     update.gate = None;
     update.gate_series = None;
