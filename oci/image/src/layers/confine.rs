@@ -88,11 +88,11 @@ mod tests {
     use std::{
         fs::{self, File},
         net::UdpSocket,
-        os::unix::fs::{chown, symlink},
+        os::unix::fs::symlink,
         process::Command,
     };
 
-    use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
+    use rustix::fs::{AtFlags, CWD, FileType, Mode, Uid, chownat, makedev, mknodat};
     use sys::sandbox::Status;
 
     use super::*;
@@ -115,15 +115,17 @@ mod tests {
         let link = target.join("link");
         symlink(&secret, &link).unwrap();
 
+        // The sandbox has only the system call that the unpacker uses.
+        let chown = |path: &Path| chownat(CWD, path, Some(Uid::from_raw(7)), None, AtFlags::empty());
         let attack = |_: &mut dyn FnMut(u64)| {
             fs::write(target.join("file"), fs::read(lower.join("file")).unwrap()).unwrap();
-            chown(target.join("file"), Some(7), Some(7)).unwrap();
+            chown(&target.join("file")).unwrap();
             assert!(fs::read(&link).is_err());
             assert!(fs::write(&link, "other").is_err());
-            assert!(chown(&link, Some(7), None).is_err());
+            assert!(chown(&link).is_err());
             assert!(fs::write(target.join("../new"), "text").is_err());
             assert!(fs::write(lower.join("file"), "other").is_err());
-            assert!(chown(lower.join("file"), Some(7), None).is_err());
+            assert!(chown(&lower.join("file")).is_err());
             let disk = target.join("disk");
             assert!(mknodat(CWD, &disk, FileType::BlockDevice, Mode::RUSR, makedev(8, 0)).is_err());
             assert_eq!(UdpSocket::bind("127.0.0.1:0").unwrap_err().raw_os_error(), Some(libc::ENOSYS));
