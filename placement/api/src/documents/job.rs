@@ -327,11 +327,11 @@ pub enum SettledState {
 }
 
 impl JobUpdate {
-    /// Removes why the update has failed, for a user who may not read the job.
+    /// Removes the texts that can quote a failure, for a user who may not read the job.
     pub fn hide_failure(&mut self) {
-        if self.why.take().is_some() {
-            self.text = "the update was halted or rolled back".to_owned();
-        }
+        self.text = format!("an update from v{} to v{}", self.from, self.to);
+        self.why = None;
+        self.unavailable.by.clear();
     }
 }
 

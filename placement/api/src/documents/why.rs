@@ -61,6 +61,7 @@ impl Why {
         self.diagnosis = None;
         if !self.condition.is(Condition::Pending) {
             self.reason = None;
+            self.obstacles.clear();
             self.fixes.clear();
         }
     }
