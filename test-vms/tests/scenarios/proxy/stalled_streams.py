@@ -1,6 +1,5 @@
-"""Opens up to 200 HTTP/2 connections with 250 stalled requests each, and waits until one is closed. Arguments: IP NAME."""
+"""Opens HTTP/2 connections with 250 stalled requests each, and checks that the sixth is refused. Arguments: IP NAME."""
 
-import select
 import socket
 import ssl
 import sys
@@ -28,15 +27,11 @@ for stream in range(1, 500, 2):
     attack += frame(HEADERS, END_STREAM_AND_HEADERS, stream, request)
 
 held = []
-closed = select.poll()
 try:
     for _ in range(200):
         connection = context.wrap_socket(socket.create_connection((address, 443), 120), server_hostname=name)
         held.append(connection)
-        closed.register(connection, select.POLLRDHUP)
         connection.sendall(attack)
-        if closed.poll(0):
-            break
 except (ConnectionError, ssl.SSLError):
     pass
-assert closed.poll(120_000), "no connection was closed"
+assert len(held) == 5, f"{len(held)} connections got HTTP/2"
