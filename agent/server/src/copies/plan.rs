@@ -24,6 +24,9 @@ use wire::{diagnosis::NodeDiagnosis, peer_request::ask};
 use super::Copies;
 use crate::request::context::Context;
 
+/// How long a node may need to report the volumes that it has just created.
+const MAX_REPORT_DELAY: Duration = Duration::from_secs(15);
+
 /// How many nodes are considered besides those that have the original's volumes.
 const MAX_OTHER_NODES: usize = 16;
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(6);
@@ -49,7 +52,14 @@ impl Plan {
         original: &StackKey,
         call: &calls::CopyStack,
     ) -> Result<Plan, Refusal> {
-        let ledger = cx.ledger();
+        let are_reported = || {
+            let ledger = cx.cell.state();
+            let keys = ledger.volumes_to_copy(original);
+            keys.iter().filter_map(|key| ledger.volumes.get(key)).all(|record| !record.copy.names.is_empty())
+        };
+        // After the timeout, the task has probably never started, and has no data.
+        let _ = tokio::time::timeout(MAX_REPORT_DELAY, cx.cell.wait_until(are_reported)).await;
+        let ledger = cx.cell.state();
         let left_out = data_outside_volumes(&ledger, original);
         if let Some(first) = left_out.first().filter(|_| call.at_current_release) {
             let hint = "keep that data in a named volume, or deploy without a rehearsal";
