@@ -208,6 +208,8 @@ impl Command {
         let output = match ran {
             Ok(Ok(output)) => output,
             Ok(Err(error)) => {
+                // The container may have just exited. That ends its checks, and is not a failure of this one.
+                sleep(Duration::from_secs(1)).await;
                 return Attempt::new(false, format!("`{shown}` was not run: {}", error.reason()));
             }
             Err(why) => return Attempt::new(false, format!("`{shown}` was not run: {why}")),
