@@ -15,6 +15,7 @@ import traceback
 from pathlib import Path
 
 sys.dont_write_bytecode = True
+import raised
 from catalogue import ENTRIES
 from cell import Cell, Failure
 
@@ -103,6 +104,7 @@ def main():
     parser.add_argument("--verbose", "-v", action="store_true", help="also print the commands of entries that pass")
     parser.add_argument("--list", action="store_true", help="print the entries as JSON")
     parser.add_argument("--page", action="store_true", help="print the generated part of docs/troubleshooting.md")
+    parser.add_argument("--check-warnings", action="store_true", help="fail if the source has a warning that no entry lists, or the reverse")
     options = parser.parse_args()
     options.binary = options.binary.resolve()
     options.lab_binary = (options.lab_binary or options.binary.with_name("covey-lab")).resolve()
@@ -110,6 +112,8 @@ def main():
         importlib.import_module(f"kinds.{file.stem}")
     if options.list:
         return print(json.dumps([{key: getattr(entry, key) for key in ("kind", "cause", "fix", "test", "reason")} for entry in ENTRIES], indent=1))
+    if options.check_warnings:
+        sys.exit("\n".join(raised.mismatches(ENTRIES)) or None)
     if options.page:
         return print(page())
 

@@ -74,6 +74,12 @@ fn each_kind_of_problem_and_each_obstacle_has_an_entry() {
 
 #[testing::needs(tools)]
 #[test]
+fn each_warning_of_a_node_has_an_entry() {
+    printed("--check-warnings");
+}
+
+#[testing::needs(tools)]
+#[test]
 fn entries_name_kinds_and_tests_that_exist() {
     let kinds = kinds();
     let mut unknown = Vec::new();
