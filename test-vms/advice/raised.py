@@ -5,7 +5,7 @@ from pathlib import Path
 
 AGENT = Path(__file__).resolve().parents[2] / "agent"
 # Calls of the journal and of its wrappers. `NAME.warn(` with a static only writes to the log.
-CALL = re.compile(r"(?<![A-Z]\.)(?<!fn )\b(?:warn|warn_while|report_stuck)\(\s*&?(?:format!\(\s*)?")
+CALL = re.compile(r"""(?<![A-Z]\.)(?<!fn )\b(?:(?:warn|warn_while|report_stuck)\(|node\(\s*(?:"warning"|(?:\w+::)*WARNING),)\s*&?(?:format!\(\s*)?""")
 TEXT = r'"((?:[^"\\]|\\.)*)"'
 
 
