@@ -96,7 +96,7 @@ def full_disk_is_freed(cell):
     plant_and_undo(cell, f"touch {other}; {fill}", r"is full: free some space there", f"rm {other}")
 
 
-@kind("warning/history", cause="A history file was damaged.", fix="Nothing: it is deleted, and other nodes have copies.")
+@kind("warning/history", cause="A history file was damaged.", fix="Nothing: it is deleted, and other nodes have copies.", warnings=["node/src/observe/recording.rs: text"])
 def history_is_damaged(cell):
     damage = f"for file in $(find {data(cell, 'h1')}/history -type f); do yes poison | head -c 6000 > $file; done"
     plant_and_undo(cell, damage, r"a history file in .* was damaged", None)

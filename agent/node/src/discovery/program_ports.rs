@@ -61,7 +61,7 @@ impl ProgramPorts {
         let mut seen = read(&path).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 warn(format!(
-                    "cannot read {FILE}, so tenants can publish the ports of stopped programs: {error}"
+                    "cannot read {FILE}, so tenants can publish the ports of stopped programs: {error}; start those programs"
                 ));
             }
             BTreeSet::new()

@@ -128,7 +128,11 @@ impl Rules {
         wanted.retain(|(port, _)| !closed.contains(port));
         let mut public = self.published.hold(wanted, |text| self.journal.warn(text));
         public.extend(self.proxy_ports(&public));
-        locked(&self.containers.network.failed_ports).clone_from(&self.published.failed);
+        let failed = &self.published.failed;
+        let before = std::mem::replace(&mut *locked(&self.containers.network.failed_ports), failed.clone());
+        for over in before.iter().filter(|old| failed.iter().all(|new| new.port != old.port)) {
+            self.journal.withdraw(&format!("the published port {} cannot be opened on this node", over.port));
+        }
 
         let mut stale = StaleFlows { rerouted: routes.left, ..StaleFlows::default() };
         stale.rerouted.extend(written.redirects.keys().filter(|from| !redirects.contains_key(from)));

@@ -31,6 +31,7 @@ use crate::machine::{capacity, cgroup_band};
 const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 /// The capacity comes from dozens of files, so it is read only this often, and when a memory limit has changed.
 const CAPACITY_INTERVAL: Duration = Duration::from_secs(10);
+const CGROUP_FIX: &str = "mount the cgroups writable, with the memory controller";
 /// The nice value of the evictor thread, which runs only for microseconds. The membership thread gets it too,
 /// so that an overloaded node does not look dead.
 const NICE: i32 = -10;
@@ -68,7 +69,7 @@ pub fn start(parts: Parts) {
         Ok(spawned) => spawned.thread().clone(),
         Err(error) => {
             return journal
-                .node("warning", format!("memory eviction is off: its thread cannot start: {error}"));
+                .node("warning", format!("memory eviction is off: its thread cannot start: {error}; raise the agent's limit of processes"));
         }
     };
     tokio::spawn(async move {
@@ -119,12 +120,16 @@ impl MemoryEvictor {
     fn new(parts: Parts) -> Option<MemoryEvictor> {
         let Parts { tree, journal, .. } = &parts;
         let Some(monitor) = tree.memory_monitor() else {
-            let text = "memory eviction is off: this machine has no memory controller for cgroups";
-            journal.node("warning", text.to_string());
+            journal.warn(format!(
+                "memory eviction is off: this machine has no memory controller for cgroups; {CGROUP_FIX}"
+            ));
             return None;
         };
         let limit = tree.preemptible_limit().unwrap_or_else(|error| {
-            journal.node("warning", format!("batch and free tasks have no common memory limit: {error}"));
+            journal.node(
+                "warning",
+                format!("batch and free tasks have no common memory limit: {error}; {CGROUP_FIX}"),
+            );
             None
         });
         let protection = tree.memory_protection();
@@ -164,9 +169,7 @@ impl MemoryEvictor {
         self.about.has_preemptible = !tasks.preemptible.is_empty();
         let Some(sample) = self.monitor.sample(self.about.capacity, self.protected_cache) else {
             // The limits stay as they are.
-            self.warn(
-                "the node's memory use cannot be read from its cgroups: batch and free tasks get no additional memory",
-            );
+            self.warn(&format!("the node's memory use cannot be read from its cgroups: batch and free tasks get no additional memory; {CGROUP_FIX}"));
             return Some(UPDATE_INTERVAL);
         };
         self.prod_cache = sample.prod_cache;

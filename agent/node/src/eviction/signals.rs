@@ -43,6 +43,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(900);
 /// The time limit for reading all metrics of a round, however many tasks hang.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a warning outlasts the last failed read, so that a flaky metric does not flood the events.
+const WARNING_HOLD_MS: u64 = 10_000;
 
 /// Limits the concurrent requests of each owner, and with them the memory for responses.
 static REQUESTS: Lanes<8> = Lanes::new();
@@ -58,8 +60,15 @@ struct Reading {
     at_ms: u64,
     /// When the value began to exceed its threshold.
     high_since_ms: Option<u64>,
-    /// Whether a warning about a failed read has already been recorded.
-    failed: bool,
+    failure: Option<FailedRead>,
+}
+
+/// The last failed read of a signal, while the node warns of it.
+#[derive(Debug)]
+struct FailedRead {
+    /// The subject of the warning.
+    warning: String,
+    at_ms: u64,
 }
 
 /// Reads signals and acts on them.
@@ -124,7 +133,16 @@ impl Signals {
         sources: &'a [SignalSource],
         readings: &mut BTreeMap<RunId, Reading>,
     ) -> Option<(&'a SignalSource, String)> {
-        readings.retain(|run, _| sources.iter().any(|source| source.run == *run));
+        readings.retain(|run, reading| {
+            let is_current = sources.iter().any(|source| source.run == *run);
+            let is_over = |failure: &mut FailedRead| {
+                !is_current || clock::now().mono_ms > failure.at_ms + WARNING_HOLD_MS
+            };
+            if let Some(failure) = reading.failure.take_if(is_over) {
+                self.journal.withdraw(&failure.warning);
+            }
+            is_current
+        });
         let mut scraped = self.scrape_all(sources).await;
         let mut high = None;
         for source in sources {
@@ -145,10 +163,11 @@ impl Signals {
                 Ok(_) => reading.high_since_ms = None,
                 Err(why) => {
                     reading.high_since_ms = None;
-                    if !replace(&mut reading.failed, true) {
-                        let text = format!("the signal of {} cannot be read: {why}", source.name);
-                        self.journal.node("warning", text);
+                    let warning = format!("the signal of {} cannot be read", source.name);
+                    if reading.failure.is_none() {
+                        self.journal.warn_while(&warning, Some(format!("{why}; check the job's `signal`")));
                     }
+                    reading.failure = Some(FailedRead { warning, at_ms: now });
                 }
             }
         }

@@ -220,7 +220,9 @@ impl Containers {
                     owners.insert(containers.storage.volumes.layers_dir(&owner), owner);
                 }
                 sweeps.run(owners, Duration::ZERO, move |owner: String| {
+                    let pool = containers.storage.volumes.pool(&owner);
                     let failure = containers.maintain_pool(&owner).err();
+                    let failure = failure.map(|error| format!("in {}: {error}", pool.path().display()));
                     journal.warn_while(&format!("cannot maintain the disk space of {owner}"), failure);
                 });
             });

@@ -139,7 +139,9 @@ impl Containers {
             fs::set_permissions(directory.join("identity"), Permissions::from_mode(0o755))?;
             self.identities.open(start.run, principal.clone(), &directory)
         };
-        create().map_err(cannot_create)
+        create().map_err(cannot_create)?;
+        self.files.journal.withdraw(&format!("cannot open the socket of {} again", principal.name()));
+        Ok(())
     }
 
     /// Reopens the socket of a run that an earlier agent started, if the run has one.

@@ -92,8 +92,9 @@ impl Containers {
         let containers = self.clone();
         let found = spawn_blocking(move || containers.proxy_run()).await.ok().flatten().map(Arc::new);
         let is_full = locked(&self.network.proxy.history).is_full(Instant::now());
-        if is_full
-            && let Some(run) = found.clone()
+        if !is_full {
+            self.files.journal.withdraw(IDLE_WARNING);
+        } else if let Some(run) = found.clone()
             && let Ok(result) = spawn_blocking(move || close_idle_connections(&run)).await
         {
             self.files.journal.warn_while(IDLE_WARNING, result.err());
@@ -154,7 +155,9 @@ impl Containers {
         let mut history = locked(&self.network.proxy.history);
         let Some(limits) = self.proxy_limits() else {
             *history = History::default();
-            self.files.journal.warn_while(WARNING, None::<&str>);
+            for warning in [WARNING, IDLE_WARNING, SHED_WARNING] {
+                self.files.journal.withdraw(warning);
+            }
             if let Err(error) = self.networks.remove_connection_limits() {
                 tracing::debug!("{error}");
             }

@@ -169,9 +169,28 @@ pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Problem>) {
         let ago = approximate_duration(facts.now_ms.saturating_sub(at_ms));
         let text = format!("{} {warn}: {warning}", list(&nodes));
         let means = format!("that was noticed {ago} ago; it may be over by now");
-        let hint = "follow the warning; a restart of the agent checks again and does not affect containers";
+        let remedy = remedy(warning);
+        let hint = format!("{remedy}; a restart of the agent checks again and does not affect containers");
         let topic = Some(warning.to_owned());
-        found.push(Problem { topic, ..note(ProblemKind::Warning, nodes, text, &means, hint) });
+        found.push(Problem { topic, ..note(ProblemKind::Warning, nodes, text, &means, &hint) });
+    }
+}
+
+/// What to do about the error of the operating system that a warning quotes.
+fn remedy(warning: &str) -> &'static str {
+    let quoted = warning.split_once("(os error ").and_then(|(_, rest)| rest.split_once(')'));
+    match quoted.map(|(number, _)| number) {
+        // EPERM and EACCES
+        Some("1" | "13") => {
+            "remove what denies the agent this access, such as a security policy or `chattr +i`"
+        }
+        // ENOSPC
+        Some("28") => "free some space on the node's disk",
+        // EROFS
+        Some("30") => "mount that file system writable",
+        // EPROTONOSUPPORT
+        Some("93") => "load the network's kernel modules with `modprobe -a nf_tables xfrm_user`",
+        _ => "follow the warning",
     }
 }
 

@@ -33,17 +33,13 @@ pub fn read(
 
 /// Stores the state repeatedly, until the node's loop ends.
 pub async fn save_periodically(node: NodeHandle, store: Store, journal: Journal) {
-    let mut trouble = None;
     loop {
         sleep(WRITE_INTERVAL).await;
         let Some(learned) = node.read(NodeCore::estimator_state).await else { return };
         // Estimates are disabled.
         let Some(learned) = learned else { continue };
-        let result = store.save_learned(learned).await.err();
-        if let Some(why) = result.as_ref().filter(|_| trouble.is_none()) {
-            journal.warn(format!("cannot save this node's usage estimates: {why}; retrying every minute"));
-        }
-        trouble = result;
+        let failure = store.save_learned(learned).await.err();
+        journal.warn_while("cannot save this node's usage estimates", failure);
     }
 }
 

@@ -41,14 +41,15 @@ impl Containers {
     }
 
     fn trim_incoming(&self) {
+        const WARNING: &str = "the incoming connections of tenants are not limited";
+        let journal = &self.files.journal;
         let tenants = self.incoming_shares();
         if tenants.is_empty() {
-            return;
+            return journal.withdraw(WARNING);
         }
         let shares: Vec<IncomingShare> = tenants.values().cloned().collect();
         let deleted = ConnectionTable::trim_incoming(&shares);
-        let journal = &self.files.journal;
-        journal.warn_while("the incoming connections of tenants are not limited", deleted.as_ref().err());
+        journal.warn_while(WARNING, deleted.as_ref().err());
         for ((owner, share), count) in tenants.iter().zip(deleted.unwrap_or_default()) {
             if count > 0 {
                 journal.tenant_limit(
