@@ -198,8 +198,6 @@ def gang_requests_less(cell):
 
 @cause("gang_too_large", GANG, "Lower their request, or stop another job.")
 def gang_exceeds_cell(cell):
-    # A node reports its headroom only after its first task. Before that, the advice is too high by that headroom.
-    cell.run(job("first", BATCH, command='["true"]'), wait=True)
     cell.run(job("gang", BATCH + "gang = true\ncount = 3", memory="2GiB"))
     fixes(cell, "gang", r"even the empty cell could hold only 2", "covey set")
 

@@ -276,3 +276,12 @@ fn the_next_agent_goes_on_where_this_one_stopped_though_the_machine_was_started_
         next.run(10 * MINUTE, steady);
     }
 }
+
+#[test]
+fn a_node_reports_its_headroom_before_its_first_task() {
+    let mut node = Node::new(None, 0);
+    let before = node.books.predicted.clone().unwrap();
+    assert_eq!(before.peak, Resources::default());
+    node.offer("web", 0, Band::Production, true);
+    assert_eq!(node.books.predicted.unwrap().kept, before.kept);
+}

@@ -319,9 +319,7 @@ impl NodeCore {
             untested: to_resources(forecast.map(|need| need.untested)),
             observed_s: forecast.iter().map(|need| need.age_ms / 1000.0).fold(f64::MAX, f64::min) as u64,
             confidence_permille: Resources::new(confidence(0), confidence(1)),
-            kept: [(MEMORY, memory_pressure::min_headroom(self.config.node.capacity.get(MEMORY)))]
-                .into_iter()
-                .collect(),
+            kept: headroom(&self.config.node.capacity),
         };
         let late = now_ms >= own.predicted_ms + DECREASE_DELAY_MS;
         let worth = match &own.predicted {
@@ -337,10 +335,16 @@ impl NodeCore {
         }
     }
 
-    /// The predicted peak as last reported.
+    /// The predicted peak as last reported. A node that has had no task yet keeps its headroom too.
     pub(crate) fn predicted(&self) -> Option<PredictedUsage> {
-        self.estimation.active.as_ref()?.predicted.clone()
+        let unused = || PredictedUsage { kept: headroom(&self.config.node.capacity), ..Default::default() };
+        Some(self.estimation.active.as_ref()?.predicted.clone().unwrap_or_else(unused))
     }
+}
+
+/// What a node with this capacity keeps free for production.
+fn headroom(capacity: &Resources) -> Resources {
+    [(MEMORY, memory_pressure::min_headroom(capacity.get(MEMORY)))].into_iter().collect()
 }
 
 /// Whether the change must be reported.
