@@ -374,6 +374,19 @@ fn a_task_that_moves_after_its_failures_stays_a_problem() {
 }
 
 #[test]
+fn an_exit_that_was_no_failure_is_not_blamed_for_failed_starts() {
+    let mut cell = Cell::new(1);
+    cell.submit("web", 1, "1", json!({}));
+    cell.change("web", 0, |node, task| {
+        let task = node.tasks.get_mut(&task).unwrap();
+        task.failures = 2;
+        task.exit = Some(Exit { code: None, signal: None, cause: Cause::ShimLost });
+    });
+    let problem = cell.only_problem();
+    assert!(problem.contains("after 2 failures") && !problem.contains("shim"), "{problem}");
+}
+
+#[test]
 fn a_task_that_has_run_for_a_minute_is_not_said_to_keep_restarting() {
     let mut cell = Cell::new(1);
     cell.submit("web", 1, "1", json!({}));

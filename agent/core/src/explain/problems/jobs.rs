@@ -352,8 +352,7 @@ impl<'a> Job<'a> {
                 && report
                     .is_some_and(|report| self.now.wall_ms.saturating_sub(report.since_ms) < MIN_STABLE_MS)
         })?;
-        let exit = task.copy?.report.exit.as_ref().map(ToString::to_string);
-        let last = exit.or(task.failure.map(|record| record.reason.clone()));
+        let last = last_failure(task);
         found.problem.cause += &format!(" after {} failures", failures(task));
         found.problem.cause.extend(last.map(|last| format!("; the last run: {last}")));
         self.explain_failure(&mut found, task);
@@ -742,4 +741,17 @@ impl Job<'_> {
         }
         Some(found)
     }
+}
+
+/// Describes the task's last failure. Its last exit may be older, since a start that fails leaves no exit.
+fn last_failure(task: &Counted<'_>) -> Option<String> {
+    let report = task.copy?.report;
+    let record = task.failure.filter(|record| !record.external);
+    let failed_to_start = record.is_some_and(|record| {
+        record.failed_run_ms == 0 && record.generation == report.generation && record.count >= report.failures
+    });
+    let is_failure =
+        |cause| !matches!(cause, Cause::ShimLost | Cause::Stopped | Cause::Shutdown | Cause::Reclaimed);
+    let exit = report.exit.as_ref().filter(|exit| !failed_to_start && is_failure(exit.cause));
+    exit.map(ToString::to_string).or(record.map(|record| record.reason.clone()))
 }
