@@ -61,6 +61,8 @@ struct Growth {
 struct Period {
     end_ms: u64,
     free_before: u64,
+    /// The most space that was lost between two checks.
+    largest_step: u64,
     growth: BTreeMap<RunId, Growth>,
 }
 
@@ -126,6 +128,7 @@ impl Growth {
 
 impl Period {
     fn add(&mut self, later: &Period) {
+        self.largest_step = self.largest_step.max(later.largest_step);
         for (run, growth) in &later.growth {
             let sum = self.growth.entry(*run).or_default();
             sum.all += growth.all;
@@ -169,7 +172,8 @@ impl DiskGrowth {
     ) -> Vec<Filler> {
         let measured: Vec<RunId> = sizes.keys().copied().collect();
         let free_before = self.free.replace(disk.free).unwrap_or(disk.free);
-        let mut period = Period { end_ms: at_ms, free_before, growth: BTreeMap::new() };
+        let largest_step = free_before.saturating_sub(disk.free);
+        let mut period = Period { end_ms: at_ms, free_before, largest_step, growth: BTreeMap::new() };
         for (run, size) in sizes {
             let growth = self.note_size(at_ms, disk, run, size);
             period.growth.extend((growth.all != 0).then_some((run, growth)));
@@ -288,9 +292,17 @@ impl DiskGrowth {
             return None;
         }
         // The grower must explain the steady loss, and need not explain what was lost once.
-        let all = Period::joined(minutes);
+        let all = Period::joined(minutes.clone());
         let grown = self.tasks.keys().map(|run| (all.growth_of(*run).bytes(), *run));
         let grower = grown.max().filter(|(bytes, _)| *bytes > 3 * lost / BLAME_DIVISOR);
+        // Creating or enlarging a volume takes its space in one step, which says nothing about the future.
+        let steps: Vec<u64> = minutes.map(|minute| minute.largest_step).collect();
+        let gradual = levels.windows(2).zip(steps.chunks(length)).map(|(pair, steps)| {
+            pair[0].saturating_sub(pair[1]).saturating_sub(steps.iter().copied().max().unwrap_or(0))
+        });
+        if grower.is_none() && gradual.min()? < lost / 4 {
+            return None;
+        }
         Some(Trend { period_ms: length as u64 * MINUTE_MS, lost, grower: grower.map(|(_, run)| run) })
     }
 }

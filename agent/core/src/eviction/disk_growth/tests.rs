@@ -183,6 +183,18 @@ fn steady_growth_is_predicted_with_the_name_of_the_grower() {
 }
 
 #[test]
+fn enlarging_volumes_is_no_trend_unless_it_goes_on() {
+    let mut node = Node::new(1, 7_000);
+    for minute in 0..35 {
+        node.repeat(30, |_| {});
+        node.take(100);
+        node.repeat(30, |_| {});
+        assert!(minute > 25 || node.growth.forecast().is_none(), "minute {minute}");
+    }
+    assert!(node.growth.forecast().is_some());
+}
+
+#[test]
 fn a_forecast_ends_when_space_is_freed_or_the_growing_volume_has_moved() {
     let growing = || {
         let mut node = Node::new(2, 3_000);
