@@ -15,7 +15,10 @@ use agent_core::{
     network::{domains::Domains, services::LocalServices},
 };
 use agent_member::{
-    cell::{Cell, peers::Peers},
+    cell::{
+        Cell,
+        peers::{AskError, Peers},
+    },
     dir::read_json,
     handles::{node_handle::NodeHandle, placer_handle::PlacerHandle},
     identity::{Identity, IdentityHandle},
@@ -32,7 +35,7 @@ use api::documents::{
     doctor::{self as document, Connection, Doctor, ExaminedNode, Finding, PathKind, Warning},
 };
 use host::clock;
-use model::{ids::NodeId, volume::Unavailability};
+use model::{error::ErrorCode, ids::NodeId, volume::Unavailability};
 use nix::sys::statvfs::statvfs;
 use placement::view::NodeStatus;
 use raft::Role;
@@ -119,7 +122,27 @@ pub async fn examine_cell(examiner: &Examiner, reader: &model::ids::Principal) -
         about_workers: core::workers::misplaced(&ledger),
         ..CellFacts::of_ledger(&ledger)
     };
-    if cell.peers.is_worker_here() && !removed {
+    let (own, tolerance) =
+        tokio::join!(examine(examiner), tolerance::assess(&examiner.cell, &examiner.identity));
+    facts.examined.insert(cell.me(), own);
+    let mut is_called_worker = false;
+    while let Some(answer) = asked.join_next().await {
+        if let Ok((node, Err(AskError::Refused { refusal, .. }))) = &answer {
+            is_called_worker |= refusal.code == ErrorCode::Worker && !ledger.is_worker(*node);
+        }
+        match answer {
+            Ok((node, Ok(examined))) => drop(facts.examined.insert(node, *examined)),
+            Ok((node, Err(error))) => drop(facts.unresponsive.insert(node, error.without_node_name())),
+            Err(error) => tracing::warn!("one of the checks was interrupted: {error}"),
+        }
+    }
+    // A demoted node learns of its new role from such refusals. The voters are not lost.
+    let is_demoted = is_called_worker
+        && facts.voters.iter().all(|node| *node == cell.me() || !facts.examined.contains_key(node));
+    if is_demoted {
+        facts.workers.insert(cell.me());
+        facts.about_workers = vec![core::workers::demoted(&examiner.identity.identity().name)];
+    } else if cell.peers.is_worker_here() && !removed {
         facts.workers.insert(cell.me());
         facts.about_workers = vec![core::workers::on_worker(
             &examiner.identity.identity().name,
@@ -127,19 +150,11 @@ pub async fn examine_cell(examiner: &Examiner, reader: &model::ids::Principal) -
             reconnect_hint(cell),
         )];
     }
-    if is_alone {
+    if is_alone || is_demoted {
+        facts.examined.retain(|node, _| *node == cell.me());
+        facts.unresponsive.clear();
         facts.roster = [(cell.me(), examiner.identity.identity().name)].into();
         facts.voters.clear();
-    }
-    let (own, tolerance) =
-        tokio::join!(examine(examiner), tolerance::assess(&examiner.cell, &examiner.identity));
-    facts.examined.insert(cell.me(), own);
-    while let Some(answer) = asked.join_next().await {
-        match answer {
-            Ok((node, Ok(examined))) => drop(facts.examined.insert(node, *examined)),
-            Ok((node, Err(error))) => drop(facts.unresponsive.insert(node, error.without_node_name())),
-            Err(error) => tracing::warn!("one of the checks was interrupted: {error}"),
-        }
     }
     let unresponsive =
         |why: &dyn Fn(&NodeId) -> bool| facts.unresponsive.keys().copied().filter(why).collect();
@@ -149,7 +164,7 @@ pub async fn examine_cell(examiner: &Examiner, reader: &model::ids::Principal) -
     facts.trust_command = cell.has_new_authority().then(|| recovery::trust_command(&examiner.recovery));
     facts.alive = cell.peers.alive();
     facts.now_ms = clock::now().wall_ms;
-    Doctor { tolerance, ..document(&facts) }
+    Doctor { tolerance: tolerance.filter(|_| !is_demoted), ..document(&facts) }
 }
 
 /// Examines this node and its connections to other nodes.

@@ -69,6 +69,8 @@ def recover(cell, host):
 
 def demote(cell, host):
     cell.covey(f"node demote {host}")
+    # The voters refuse the node before it knows of its new role. They must not count as lost.
+    assert "cell recover" not in cell.covey("cell doctor", host, check=False)
     cell.expect(f"{host} is a worker effect", "doctor", host)
 
 

@@ -23,6 +23,11 @@ pub fn on_worker(name: &str, has_full_node: bool, hint: &str) -> Problem {
     broken(ProblemKind::NoFullNode, nodes, text, means, hint)
 }
 
+/// Returns the finding on a node that was demoted, and whose agent has yet to restart as a worker.
+pub fn demoted(name: &str) -> Problem {
+    Problem { cause: format!("{name} is becoming a worker"), ..on_worker(name, true, "") }
+}
+
 /// Reports tasks on workers whose jobs have since come to require a full node. Such tasks stay until they are
 /// moved.
 pub fn misplaced(ledger: &Ledger) -> Vec<Problem> {
