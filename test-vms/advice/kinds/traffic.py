@@ -179,8 +179,7 @@ def overload(cell, clients, pattern):
 
 
 def takes_all(cell, problem, clients):
-    # covey follows the change with a version of its own, which adapts the proxy's environment.
-    cell.until(lambda: "is settled" in cell.covey(f"wait {PROXY}", check=False), "the proxy's last version")
+    cell.covey(f"wait {PROXY}")
     answers(cell)
     assert "all held" in hoard(cell, clients)[0]
     cell.expect_gone(problem)

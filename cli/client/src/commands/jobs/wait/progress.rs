@@ -11,7 +11,7 @@ use api::{
 };
 use ledger::UpdateState;
 use model::{
-    job::{Job, Kind, quantity::format_duration},
+    job::{Job, Kind, eligibility::PROXY_JOB, quantity::format_duration},
     task::{STOPPING_PREFIX, State},
 };
 
@@ -178,12 +178,14 @@ impl Progress {
         let reason = || settled.reason.as_ref().map(|reason| printable(reason).into_owned());
         // The awaited version was rolled back.
         let gone = details.update.as_ref().filter(|update| {
-            update.to == target.version && update.state.is(UpdateState::Back) && job.version < target.version
+            update.to >= target.version && update.state.is(UpdateState::Back) && job.version < target.version
         });
         let open =
             details.update.as_ref().filter(|update| update.state.known().is_some_and(|it| it.is_open()));
+        // covey follows a change of the proxy with a version that has the derived variables.
+        let is_replaced = job.version > target.version && target.job.name != PROXY_JOB;
         let verdict = match settled.state.known() {
-            _ if job.version > target.version => Verdict::Never(Some(format!(
+            _ if is_replaced => Verdict::Never(Some(format!(
                 "version {} was replaced by version {}, which somebody else has submitted",
                 target.version, job.version
             ))),
@@ -324,6 +326,19 @@ mod tests {
         let details: JobDetails = serde_json::from_value(details).unwrap();
         let name = JobName { owner: None, name: "db".into() };
         Ports::of(&details, &Target::without_definition(&details, name))
+    }
+
+    #[test]
+    fn only_the_proxy_is_followed_to_a_later_version() {
+        let verdict = |name: &str| {
+            let details = json!({"version": 3, "settled": {"state": "not_yet"}});
+            let details: JobDetails = serde_json::from_value(details).unwrap();
+            let job = JobName { owner: None, name: name.into() };
+            Progress::of(&details, &Target { version: 2, ..Target::without_definition(&details, job) })
+                .verdict
+        };
+        assert_eq!(verdict(PROXY_JOB), Verdict::InProgress);
+        assert!(matches!(verdict("web"), Verdict::Never(_)));
     }
 
     #[test]
