@@ -21,6 +21,19 @@ TIMEOUT_S = float(os.environ.get("TIMEOUT_S", 60))
 POLL_INTERVAL_S = 0.3
 # The command of a task that runs until it is stopped.
 IDLE = '["sh", "-c", "trap exit TERM; sleep 9999 & wait"]'
+# How a fix says that it can lose data or lower security.
+RISK = r"lowers? security|\b(can|may) lose\b|\bloses (?!no )|--accept-loss|gives up its|deletes (that copy|(its|the|their) (data|volumes?))"
+# The first fix of a problem, in each of the forms that covey prints.
+FIRST_FIX = [
+    # The first clause of a hint in `cell doctor` and `why`.
+    r"^  fix: [^;\n]*",
+    # A command in the list of `why`, unless the problem has a hint.
+    r"\A(?:(?!  fix: ).*\n)*?(  \S.*  # .*)",
+    # A diagnosis in `why JOB`, with its command.
+    r"^try: .*(?:\n  .*)*",
+    # The fixes for waiting tasks in `why JOB`.
+    r"^possible fixes, cheapest first:\n.*(?:\n    .*)*",
+]
 
 
 class Failure(Exception):
@@ -43,6 +56,14 @@ class Problem:
         if match := re.search(pattern, " ".join(self.text.split())):
             return match
         raise Failure(f"`covey {self.command}` does not say /{pattern}/:\n{self.text}")
+
+    def check_first_fix(self):
+        """A fix that says that it can lose data or lower security never comes first."""
+        for form in FIRST_FIX:
+            for match in re.finditer(form, self.text, re.MULTILINE):
+                first = " ".join(match[match.lastindex or 0].split())
+                if re.search(RISK, first):
+                    raise Failure(f"`covey {self.command}` offers a risky fix first: {first}\n{self.text}")
 
     def offered(self, beginning):
         """The first command that begins like this: in backticks, or up to a comment or the end of its line."""
@@ -177,7 +198,9 @@ class Cell:
             text = part_about(pattern, command, output)
             return text and Problem(pattern, command, host, text, output)
 
-        return self.until(seen, f"`covey {command}` to say /{pattern}/", timeout)
+        problem = self.until(seen, f"`covey {command}` to say /{pattern}/", timeout)
+        problem.check_first_fix()
+        return problem
 
     def follow(self, problem, beginning, fill=None, host=None, **options):
         """Runs the offered command as printed, and returns its output. `fill` has the values of placeholders: {"SIZE": "1GiB"}."""

@@ -47,6 +47,7 @@ use wire::{
     diagnosis::{DiskForecast, NodeWarning},
 };
 
+pub(crate) use self::health::WHY_HAS_OUTPUT;
 use self::{
     resources::{
         estimate::Estimation, history::History, ports::Ports, sizing::Vacancy, slowness::SlownessDetector,

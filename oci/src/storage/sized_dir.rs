@@ -203,7 +203,7 @@ impl SizedDir {
         let path = self.beside("unfinished");
         let image = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
         image.set_len(bytes)?;
-        run(tied_program("mkfs.ext4").args(FORMAT_OPTIONS.split_whitespace()).arg(&path), 0)?;
+        make_file_system(&path)?;
         self.extend(&image, bytes)?;
         if has_files {
             let filling = self.beside("filling");
@@ -466,6 +466,23 @@ fn run(command: &mut Command, max_code: i32) -> io::Result<()> {
     }
     let message: String = String::from_utf8_lossy(&stderr).trim().chars().take(300).collect();
     Err(io::Error::other(format!("`{name}` failed ({status}): {message}")))
+}
+
+/// Formats a disk image. If that fails because of the program itself, the error says how to repair it.
+fn make_file_system(image: &Path) -> io::Result<()> {
+    run(tied_program("mkfs.ext4").args(FORMAT_OPTIONS.split_whitespace()).arg(image), 0)
+        .map_err(|error| check_mkfs().err().unwrap_or(error))
+}
+
+fn check_mkfs() -> io::Result<()> {
+    let why = match program("mkfs.ext4").arg("-V").output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => output.status.to_string(),
+        Err(error) => error.to_string(),
+    };
+    Err(io::Error::other(format!(
+        "`mkfs.ext4` does not work ({why}); install or reinstall the package e2fsprogs"
+    )))
 }
 
 // Limits a directory by making it a project of the file system that contains it.

@@ -11,12 +11,16 @@ use model::{
         eligibility::{TAINT, satisfies, untolerated},
     },
     preemption::may_preempt,
-    resources::Resources,
+    resources::{DISK, Resources},
     task::Report,
 };
 
 use super::remedy::{Remedy, band_of};
-use crate::view::NodeView;
+use crate::{
+    intent::Intent,
+    mirrors::{image_bytes_on, reserved_on},
+    view::NodeView,
+};
 
 /// A connected node, as the waiting tasks see it.
 pub(super) struct Site<'a> {
@@ -34,6 +38,10 @@ pub(super) struct Site<'a> {
     uid: Option<Uid>,
     /// The free capacity if `own` and the departing tasks were removed.
     free: FreeCapacity,
+    /// What the node keeps from production tasks for failovers.
+    for_failover: Resources,
+    /// What it keeps from all tasks for disk images.
+    image_bytes: u64,
 }
 
 /// The resources that a node can offer to the job's tasks.
@@ -65,12 +73,20 @@ impl<'a> Site<'a> {
             is_left: false,
             uid: waiting.first().map(|key| key.uid),
             free: node.free_capacity(),
+            for_failover: Resources::default(),
+            image_bytes: 0,
         };
         for copy in holders(node).filter(|copy| is_alike(copy.key)) {
             site.free.release(copy.band, &copy.request, &copy.reservation);
             if waiting.contains(&copy.key) { site.is_left = true } else { site.own.push(copy) }
         }
         site
+    }
+
+    /// Leaves out the room that is reserved for mirrored volumes.
+    pub(super) fn reserve_for_mirrors(&mut self, intent: &Intent) {
+        self.for_failover = reserved_on(intent, self.id, self.node, None);
+        self.image_bytes = image_bytes_on(intent, self.id);
     }
 
     /// Returns the changes, beyond `remedies`, that are needed for the node to accept the job's tasks.
@@ -103,8 +119,14 @@ impl<'a> Site<'a> {
             if by_usage && is_reclaimable(name) { copy.reservation.get(name) } else { copy.request.get(name) }
         };
         let available = free.all_available(band);
+        // Stopping a job may end its reservation. The forecast shows whether it does.
+        let has_stop = remedies.iter().any(|remedy| matches!(remedy, Remedy::Stop(..)));
+        let mut kept =
+            if band.is_prod() && !has_stop { self.for_failover.clone() } else { Resources::default() };
+        kept.increase(DISK, self.image_bytes);
         let of = |name: &str| {
-            (available.get(name), self.own.iter().map(|copy| held(copy, name)).fold(0, u64::saturating_add))
+            let left = available.get(name).saturating_sub(kept.get(name));
+            (left, self.own.iter().map(|copy| held(copy, name)).fold(0, u64::saturating_add))
         };
         Room { own: self.own.len() as u64, amounts: limit.0.keys().map(|name| of(name)).collect() }
     }

@@ -143,7 +143,11 @@ impl<'a> Search<'a> {
                 && node.refusal(wanted.task(index), version, restart_at, cell.view.now_ms).is_none_or(|refusal| refusal.for_capacity)
         };
         let nodes = cell.view.nodes.iter().filter(is_usable);
-        let sites = nodes.map(|(id, node)| Site::new(*id, node, job, &waiting, is_alike)).collect();
+        let mut sites: Vec<Site<'a>> =
+            nodes.map(|(id, node)| Site::new(*id, node, job, &waiting, is_alike)).collect();
+        if reasons(wanted.task(index)).any(|obstacle| obstacle.reason == Infeasible::ReservedForMirrors) {
+            sites.iter_mut().for_each(|site| site.reserve_for_mirrors(&cell.intent));
+        }
         let template = job.template(index);
         // The written numbers are those of the newest version, which an update may not have given this index yet.
         let mut request = template.request.clone();

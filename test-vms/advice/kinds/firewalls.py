@@ -5,12 +5,12 @@ from catalogue import tested_by
 tested_by(
     "firewall/ufw",
     cause="ufw drops the packets of tasks.",
-    fix="Run the `ufw` commands that `covey why` prints on that node. They exempt covey's interfaces from ufw.",
+    fix="Run the `ufw` commands that `covey why` prints on that node. They exempt covey's interfaces and its UDP port from ufw.",
     test="test-vms/firewalls/checks::with_ufw",
 )
 tested_by(
     "firewall/firewalld",
     cause="firewalld drops the packets of tasks.",
-    fix="Run the `firewall-cmd` commands that `covey why` prints on that node. They put covey's interfaces into the zone `trusted`.",
+    fix="Run the `firewall-cmd` commands that `covey why` prints on that node. They put covey's interfaces into the zone `trusted`, and open its UDP port.",
     test="test-vms/firewalls/checks::with_firewalld",
 )

@@ -596,7 +596,7 @@ def cannot_mirror(cell):
     cell.lab("start h1")
     cell.run(job("db", task=MIRROR))
     problem = why(cell, "db", r"h1 cannot hold volumes with `copies = 2`")
-    problem.says("mkfs.ext4")
+    problem.says("mkfs.ext4.*reinstall the package e2fsprogs")
     cell.sh(f"umount {program}")
     # The node would notice by itself within a minute, which the entry for the kind `cannot_mirror` tests.
     cell.lab("kill h1")

@@ -252,6 +252,7 @@ impl Case<'_> {
         }
         if fixes.is_empty() || evidence.symptom == SymptomKind::OnlyLocalhost {
             fixes.push(self.advice(evidence, row, &job));
+            fixes.extend(self.run_again(evidence));
         }
         fixes.sort_by_key(|fix| fix.cost);
         Some(Diagnosis {
@@ -369,6 +370,15 @@ impl Case<'_> {
             command: format!("covey rollback {} {number}", self.name),
             text: format!("return to version {number}, which worked"),
             cost: ROLLBACK_COST,
+        })
+    }
+
+    /// A batch task that has used up its retries does not start again by itself.
+    fn run_again(&self, evidence: &Evidence) -> Option<Fix> {
+        (self.record.is_batch() && self.record.finished.contains_key(&evidence.index)).then(|| Fix {
+            command: format!("covey restart {} --failed", self.name),
+            text: "run the failed tasks again, once the cause is gone".to_owned(),
+            cost: ADVICE_COST,
         })
     }
 

@@ -147,6 +147,8 @@ impl Survey {
             let of_check = found.check_output.clone().filter(|_| is_readable);
             let last_line = of_check.or_else(|| line.map(|(_, line)| line.clone()));
             let mut problem = Problem { last_line, ..for_reader(found.problem.clone(), may_read) };
+            // `last_line` has that output.
+            problem.cause = problem.cause.replace(crate::node::WHY_HAS_OUTPUT, "");
             if !is_readable && problem.job.is_some() && FAILURES.contains(&problem.kind) {
                 // What the node has observed follows the first colon or semicolon.
                 problem.cause.truncate(problem.cause.find([':', ';']).unwrap_or(problem.cause.len()));

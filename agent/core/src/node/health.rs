@@ -19,6 +19,8 @@ use crate::{
     record::{CheckResults, CopyId},
 };
 
+/// Ends the reason of a failed check whose output is private.
+pub(crate) const WHY_HAS_OUTPUT: &str = "; `covey why` has the output";
 /// The time that a program without health checks has to open its port. A JVM, for example, opens its debug or
 /// management port long before its main one.
 const IDLE_START_PERIOD_MS: u64 = 60_000;
@@ -211,7 +213,10 @@ impl NodeCore {
             return;
         }
         state.good = Some(false);
-        let failed = format!("{} {check} checks failed in a row", state.failed);
+        let failed = match state.failed {
+            1 => format!("1 {check} check failed"),
+            count => format!("{count} {check} checks failed in a row"),
+        };
         let of_request = public_http_failure(text);
         let is_private = matches!(health.probe, Probe::Command { .. }) || of_request.is_some();
         let output = is_private.then_some(text);
@@ -222,7 +227,7 @@ impl NodeCore {
             None if is_private => failed + of_request.unwrap_or_default(),
             None => text.clone(),
         };
-        let reason = if is_private { format!("{cause}; `covey why` has the output") } else { cause.clone() };
+        let reason = if is_private { format!("{cause}{WHY_HAS_OUTPUT}") } else { cause.clone() };
         self.dirty.insert(copy.key);
         let mut symptom = Symptom::new(kind, &cause);
         symptom.set_output(output);

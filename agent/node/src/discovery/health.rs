@@ -21,6 +21,7 @@ pub fn diagnose(containers: &Containers, firewalls: Option<Vec<BlockingFirewall>
         let text = fs::read_to_string(Path::new("/proc/sys/net/netfilter").join(name)).ok()?;
         text.trim().parse().ok()
     };
+    let port = containers.cell.peers.transport().local_addr().ok().map(|address| address.port());
     ServiceDiagnosis {
         problem: containers.dns.problem(),
         network_problem: blocks::diagnose(containers),
@@ -30,8 +31,9 @@ pub fn diagnose(containers: &Containers, firewalls: Option<Vec<BlockingFirewall>
         tracked_connections: setting("nf_conntrack_count").unwrap_or(0),
         max_connections: setting("nf_conntrack_max").unwrap_or(0),
         short_timeouts: containers.networks.restore_settings(),
-        firewalls: firewalls
-            .unwrap_or_else(|| [iptables(), firewalld(), nftables()].into_iter().flatten().collect()),
+        firewalls: firewalls.unwrap_or_else(|| {
+            [iptables(port), firewalld(port), nftables(port)].into_iter().flatten().collect()
+        }),
     }
 }
 
@@ -82,13 +84,22 @@ const PASSAGES: [Passage; 3] = [
     Passage { hook: "forward", iptables: "-o", nft: "oifname", ufw: "route allow out" },
 ];
 
-fn iptables() -> Option<BlockingFirewall> {
+/// Returns the node's UDP port, unless the rules name it. Rules can admit the other nodes in many ways, so this is
+/// no finding of its own: it only completes the commands for a firewall that blocks tasks.
+fn unnamed(port: Option<u16>, rules: &str) -> Option<u16> {
+    port.filter(|port| {
+        !rules.split(|c: char| !c.is_ascii_digit()).any(|number| number.parse::<u16>() == Ok(*port))
+    })
+}
+
+fn iptables(port: Option<u16>) -> Option<BlockingFirewall> {
     let ufw = fs::read_to_string("/etc/ufw/ufw.conf").unwrap_or_default();
-    iptables_lacks(&output("iptables", &["-w", "-S"])?, ufw.lines().any(|line| line.trim() == "ENABLED=yes"))
+    let has_ufw = ufw.lines().any(|line| line.trim() == "ENABLED=yes");
+    iptables_lacks(&output("iptables", &["-w", "-S"])?, has_ufw, port)
 }
 
 /// Returns the commands that are still needed, given the output of `iptables -S` and whether ufw manages it.
-fn iptables_lacks(rules: &str, has_ufw: bool) -> Option<BlockingFirewall> {
+fn iptables_lacks(rules: &str, has_ufw: bool, port: Option<u16>) -> Option<BlockingFirewall> {
     let mut commands = Vec::new();
     for Passage { hook, iptables, ufw, .. } in PASSAGES {
         let chain = hook.to_uppercase();
@@ -107,33 +118,44 @@ fn iptables_lacks(rules: &str, has_ufw: bool) -> Option<BlockingFirewall> {
                 true => format!("ufw {ufw} on {LINKS}"),
                 false => format!("iptables -I {chain} {iptables} {LINKS} -j ACCEPT"),
             });
+            commands.extend(unnamed(port, rules).filter(|_| hook == "input").map(|port| match has_ufw {
+                true => format!("ufw allow {port}/udp"),
+                false => format!("iptables -I INPUT -p udp --dport {port} -j ACCEPT"),
+            }));
         }
     }
     let name = if has_ufw { "ufw" } else { "iptables" };
     (!commands.is_empty()).then(|| BlockingFirewall { name: name.into(), commands })
 }
 
-fn firewalld() -> Option<BlockingFirewall> {
+fn firewalld(port: Option<u16>) -> Option<BlockingFirewall> {
     if output("firewall-cmd", &["--state"])?.trim() != "running" {
         return None;
     }
     let trusted = output("firewall-cmd", &["--zone=trusted", "--list-interfaces"])?;
-    let commands = vec![
-        format!("firewall-cmd --permanent --zone=trusted --add-interface={LINKS}"),
-        "firewall-cmd --reload".to_string(),
-    ];
-    (!trusted.split_whitespace().any(|link| link == LINKS))
-        .then(|| BlockingFirewall { name: "firewalld".into(), commands })
+    if trusted.split_whitespace().any(|link| link == LINKS) {
+        return None;
+    }
+    let zones = output("firewall-cmd", &["--list-all-zones"]).unwrap_or_default();
+    let mut commands = vec![format!("firewall-cmd --permanent --zone=trusted --add-interface={LINKS}")];
+    commands
+        .extend(unnamed(port, &zones).map(|port| format!("firewall-cmd --permanent --add-port={port}/udp")));
+    commands.push("firewall-cmd --reload".to_string());
+    Some(BlockingFirewall { name: "firewalld".into(), commands })
 }
 
-fn nftables() -> Option<BlockingFirewall> {
+fn nftables(port: Option<u16>) -> Option<BlockingFirewall> {
     let rules = |chain: &str| output("nft", &["--terse", "list", "chain", chain]);
-    nftables_lacks(&output("nft", &["--json", "list", "chains"])?, rules)
+    nftables_lacks(&output("nft", &["--json", "list", "chains"])?, rules, port)
 }
 
 /// Finds chains that drop packets by default and do not mention the tasks' links. `rules` returns the rules of
 /// a chain.
-fn nftables_lacks(chains: &str, rules: impl Fn(&str) -> Option<String>) -> Option<BlockingFirewall> {
+fn nftables_lacks(
+    chains: &str,
+    rules: impl Fn(&str) -> Option<String>,
+    port: Option<u16>,
+) -> Option<BlockingFirewall> {
     let chains: Value = serde_json::from_str(chains).ok()?;
     let mut commands = Vec::new();
     for chain in chains["nftables"].as_array()?.iter().map(|item| &item["chain"]) {
@@ -149,6 +171,9 @@ fn nftables_lacks(chains: &str, rules: impl Fn(&str) -> Option<String>) -> Optio
             let packets = format!("{} \"cv*\"", passage.nft);
             if !rules.contains(&packets) {
                 commands.push(format!("nft 'insert rule {path} {packets} accept'"));
+                let closed = unnamed(port, &rules).filter(|_| passage.hook == "input");
+                commands
+                    .extend(closed.map(|port| format!("nft 'insert rule {path} udp dport {port} accept'")));
             }
         }
     }
@@ -170,7 +195,7 @@ mod tests {
         let first = |hook: &str, policy: &str, rules: &str| {
             let chain = serde_json::json!({"family": "inet", "table": "own", "name": "pass", "hook": hook, "policy": policy});
             let chains = serde_json::json!({"nftables": [{"metainfo": {}}, {"chain": chain}]});
-            Some(nftables_lacks(&chains.to_string(), |_| Some(rules.into()))?.commands.remove(0))
+            Some(nftables_lacks(&chains.to_string(), |_| Some(rules.into()), Some(7411))?.commands.remove(0))
         };
         let command = r#"nft 'insert rule inet own pass iifname "cv*" accept'"#;
         assert_eq!(first("forward", "drop", "").as_deref(), Some(command));
@@ -181,17 +206,24 @@ mod tests {
     }
 
     #[test]
-    fn iptables_and_ufw_need_each_of_three_rules() {
-        let commands =
-            |rules: &str, has_ufw| iptables_lacks(rules, has_ufw).map(|it| it.commands).unwrap_or_default();
+    fn iptables_and_ufw_need_each_of_three_rules_and_the_port() {
+        let commands = |rules: &str, has_ufw| {
+            iptables_lacks(rules, has_ufw, Some(7411)).map(|it| it.commands).unwrap_or_default()
+        };
         let closed = "-P INPUT DROP\n-P FORWARD DROP\n";
-        assert_eq!(commands(closed, true).len(), 3);
+        assert_eq!(commands(closed, true).len(), 4);
         let routed =
             format!("{closed}-A ufw-user-forward -i cv+ -j ACCEPT\n-A DOCKER-USER -o cv+ -j ACCEPT\n");
-        assert_eq!(commands(&routed, true), ["ufw allow in on cv+"]);
+        assert_eq!(commands(&routed, true), ["ufw allow in on cv+", "ufw allow 7411/udp"]);
+        let with_port =
+            format!("{routed}-A ufw-user-input -s 10.0.0.0/8 -p udp -m udp --dport 7411 -j ACCEPT");
+        assert_eq!(commands(&with_port, true), ["ufw allow in on cv+"]);
         assert!(commands(&format!("{routed}-A ufw-user-input -i cv+ -j ACCEPT"), true).is_empty());
         let rejecting = "-P INPUT ACCEPT\n-A INPUT -j REJECT --reject-with icmp-host-prohibited";
-        assert_eq!(commands(rejecting, false), ["iptables -I INPUT -i cv+ -j ACCEPT"]);
+        assert_eq!(
+            commands(rejecting, false),
+            ["iptables -I INPUT -i cv+ -j ACCEPT", "iptables -I INPUT -p udp --dport 7411 -j ACCEPT"]
+        );
         assert!(commands("-P INPUT ACCEPT\n-P FORWARD ACCEPT", false).is_empty());
     }
 }

@@ -20,9 +20,9 @@ use nix::{
 use sys::os::{done, if_found, unescaped};
 
 use super::{
-    BLOCK_BYTES, EXT4_IOC_RESIZE_FS, FORMAT_OPTIONS, Space, device_of,
+    BLOCK_BYTES, EXT4_IOC_RESIZE_FS, Space, check_mkfs, device_of,
     loop_device::{self, LoopDevice},
-    mount_ext4, program,
+    make_file_system, mount_ext4, program,
     repair::error_count,
     run, tied_program, unmount_below, wait_for_image,
 };
@@ -37,13 +37,12 @@ const MIN_GROUP_BYTES: u64 = 8 << 20;
 
 /// Why this machine cannot create or mount a disk image.
 pub fn obstacle() -> Option<String> {
-    let has_programs = || run(program("mkfs.ext4").arg("-V"), 0);
-    loop_device::control().and_then(|_| has_programs()).err().map(|error| error.to_string())
+    loop_device::control().and_then(|_| check_mkfs()).err().map(|error| error.to_string())
 }
 
 /// Creates a file system in a disk image of zeros that no mirror process uses yet, and copies `files` into it.
 pub fn format(image: &Path, files: &[PathBuf]) -> io::Result<()> {
-    run(tied_program("mkfs.ext4").args(FORMAT_OPTIONS.split_whitespace()).arg(image), 0)?;
+    make_file_system(image)?;
     if !files.is_empty() {
         let filling = image.with_file_name("filling");
         fs::create_dir_all(&filling)?;

@@ -135,17 +135,19 @@ fn firewall(subject: String, reported: &Problem) -> Found {
         .with_fix("covey cell doctor", "checks the firewalls of all nodes")
         .with_fix(
             &reported.hint,
-            "as root on that node; lowers security: the firewall no longer filters tasks",
+            "as root on that node; lowers security: the firewall no longer filters tasks or covey's port",
         );
     Found::about(subject, problem)
 }
 
 /// A hint may come from a worker, so only these exact commands are offered.
 fn opens_firewall(hint: &str) -> bool {
-    const COMMANDS: [&str; 5] = [
+    const COMMANDS: [&str; 7] = [
         "ufw allow in on cv+",
         "ufw route allow in on cv+",
         "ufw route allow out on cv+",
+        "ufw allow 7411/udp",
+        "firewall-cmd --permanent --add-port=7411/udp",
         "firewall-cmd --permanent --zone=trusted --add-interface=cv+",
         "firewall-cmd --reload",
     ];
@@ -181,7 +183,7 @@ mod tests {
         assert!(
             !offered("covey set ann/db task.grace=1m task.image=x") && !offered("covey restart bob/db/0")
         );
-        assert!(opens_firewall("ufw allow in on cv+; ufw route allow out on cv+"));
+        assert!(opens_firewall("ufw allow in on cv+; ufw route allow out on cv+; ufw allow 7411/udp"));
         assert!(!opens_firewall("ufw allow in on cv+; ufw disable") && !opens_firewall(""));
         assert!(is_limit_command("covey user quota set ann node-disk=SIZE"));
         assert!(is_limit_command("covey report events --about n1"));

@@ -284,8 +284,7 @@ impl<'a> Job<'a> {
         let Some(symptom) = of_copy.or_else(|| task.failure?.symptom.as_deref()) else { return };
         found.check_output.clone_from(&symptom.output);
         if symptom.output.as_deref().is_some_and(checks::lacks_program) {
-            let cause = &mut found.problem.cause;
-            *cause = cause.replace("; `covey why` has the output", "") + "; the check's program is missing";
+            found.problem.cause += "; the check's program is missing";
             found.fix(format!("covey why {}", self.key), format!("shows more; {}", checks::ADD_PROGRAM));
         }
         let wanted = self.census.wanted;
@@ -322,7 +321,9 @@ impl<'a> Job<'a> {
         self.explain_failure(&mut found, task);
         // If the task is not recorded as finished, its node stopped it (for example, when a lease expired),
         // and the next placer restarts it anyway.
-        if record.finished.contains_key(&task.index) {
+        if record.is_batch() && found.problem.tasks > 1 {
+            found.fix(format!("covey restart {} --failed", self.key), "starts the failed tasks again");
+        } else if record.finished.contains_key(&task.index) {
             found.fix(format!("covey restart {}/{}", self.key, task.index), "starts the task again");
         }
         Some(found.broken())
