@@ -56,6 +56,14 @@ pub fn is_own_secret(key: &SecretKey) -> bool {
     key.owner == ROOT && [ACCOUNT, PROXY_PASSWORD, proxy::CONFIGURATION].contains(&key.name.as_str())
 }
 
+/// The text of a refusal in a warning, which must also say what to do.
+fn with_hint(refusal: Refusal) -> String {
+    match refusal.hint {
+        Some(hint) => format!("{}; {hint}", refusal.message),
+        None => refusal.message,
+    }
+}
+
 /// The parts of the agent that domains need. Clones share their state.
 #[derive(Clone)]
 pub struct Keeper {
@@ -77,7 +85,7 @@ impl Keeper {
             last = self.changed(&last, within).await;
             let failure = self.update_proxy(&last).await.err();
             failures = if failure.is_some() { failures.saturating_add(1) } else { 0 };
-            self.journal.warn_while(PROXY_WARNING, failure);
+            self.journal.warn_while(PROXY_WARNING, failure.map(with_hint));
             sleep(proxy::reload_pause(&last)).await;
         }
     }

@@ -258,7 +258,7 @@ impl Session {
             Verdict::Partial(count) => format!("{url} dropped {count} of a request's records"),
             Verdict::Rejected(status) => format!("{url} responded with {status}"),
         };
-        self.forwarder.journal.warn_while(REJECTED, Some(why));
+        self.forwarder.journal.warn_while(REJECTED, Some(format!("{why}; its own log says why")));
         self.last_loss = Instant::now();
         Ok(true)
     }

@@ -25,7 +25,7 @@ def configure(cell, text):
     return f"echo '{text}' > agent.toml"
 
 
-@kind("warning/capacity", cause="The configured capacity is more than the machine has.", fix="Lower it, and restart the agent.", config="capacity = { cpu = 999 }")
+@kind("warning/capacity", cause="The configured capacity is more than the machine has.", fix="Lower it, and restart the agent.", config="capacity = { cpu = 999 }", warnings=["src/daemon.rs: warning"])
 def capacity_is_lowered(cell):
     ends(cell, warns(cell, r"says cpu=999.*but this machine has only"), configure(cell, "capacity = { cpu = 1 }"))
 

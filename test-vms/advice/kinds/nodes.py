@@ -163,7 +163,7 @@ def ports_are_released(cell):
     cell.expect_gone(problem)
 
 
-@kind("retrying/logs", cause="The receiver of logs does not accept them.", fix="Repair it. The logs are sent then.")
+@kind("retrying/logs", cause="The receiver of logs does not accept them.", fix="Repair it. The logs are sent then.", warnings=["cannot forward logs"])
 def log_receiver_returns(cell):
     cell.covey("cell set logs=http://127.0.0.1:4318")
     cell.run(job("app").replace(IDLE, '["sh", "-c", "while sleep 1; do echo line; done"]'))

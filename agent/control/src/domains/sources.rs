@@ -13,7 +13,7 @@ use ledger::{Certificate, Command, DomainStep};
 use model::{error::Refusal, job::domain::Tls};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::{CHECK_INTERVAL, Keeper, RETRY_STEP, acme::Issued, failed, site_authority, supplied};
+use super::{CHECK_INTERVAL, Keeper, RETRY_STEP, acme::Issued, failed, site_authority, supplied, with_hint};
 
 pub(super) const STORE_WARNING: &str = "cannot store a domain's certificate";
 
@@ -27,7 +27,7 @@ impl Keeper {
             last = self.changed(&last, within).await;
             let failure = self.store_due(&last, &mut reported).await.err();
             within = if failure.is_some() { RETRY_STEP } else { CHECK_INTERVAL };
-            self.journal.warn_while(STORE_WARNING, failure);
+            self.journal.warn_while(STORE_WARNING, failure.map(with_hint));
         }
     }
 

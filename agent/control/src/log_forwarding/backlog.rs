@@ -14,7 +14,7 @@ use oci::bundle::{
     Bundle, Stream,
     logs::{self, Position},
 };
-use sys::os::if_found;
+use sys::os::{Context as _, if_found};
 
 use super::{
     cursors::{Cursor, Cursors, Gap, Run},
@@ -73,7 +73,7 @@ impl Backlog {
     /// Stores the cursors if they have changed.
     pub(super) fn save(&mut self) -> io::Result<()> {
         if self.cursors != self.saved {
-            self.cursors.save(&self.file)?;
+            self.cursors.save(&self.file).context(self.file.display())?;
             self.saved = self.cursors.clone();
         }
         Ok(())

@@ -92,33 +92,33 @@ pub(crate) async fn serve_tasks(server: Arc<Server>) {
             web: OnceLock::new(),
         });
         tokio::spawn(async move {
+            let journal = &task.shared.server.common.journal;
             // Dropping `accept` closes the socket, and ends all open requests.
             tokio::select! {
                 biased;
                 // Whatever its result, `ended` completes only when the run is over.
                 _ = ended => {}
                 () = task.renew() => {}
-                Err(error) = task.accept(listener) => task.warn("listen on the socket", &error),
+                Err(error) = task.accept(listener) => {
+                    let name = task.caller.user.name();
+                    journal.warn(format!("cannot listen on the socket of the task {name}: {error}"));
+                }
             }
+            journal.withdraw(&task.renewal_warning());
         });
     }
 }
 
 impl Task {
-    fn warn(&self, what: &str, error: &io::Error) {
-        let task = self.caller.user.name();
-        self.shared.server.common.journal.warn(format!("cannot {what} of the task {task}: {error}"));
+    fn renewal_warning(&self) -> String {
+        format!("cannot renew the credential of the task {}", self.caller.user.name())
     }
 
     /// Renews the credential before it expires. Never returns.
     async fn renew(&self) {
-        let mut has_failed = false;
         loop {
             let renewed = self.credential.renew(clock::now().mono_ms);
-            if let (Err(error), false) = (&renewed, has_failed) {
-                self.warn("renew the credential", error);
-            }
-            has_failed = renewed.is_err();
+            self.shared.server.common.journal.warn_while(&self.renewal_warning(), renewed.as_ref().err());
             sleep(renewed.map_or(RETRY_INTERVAL, Duration::from_millis).min(RENEW_INTERVAL)).await;
         }
     }

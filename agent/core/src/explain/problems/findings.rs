@@ -49,7 +49,8 @@ pub(super) fn reported_by_nodes(view: &View) -> Vec<Found> {
             }
             // A worker must not be able to raise the alert of any kind that it chooses.
             None => {
-                Found::about(subject(view, &nodes), Problem { kind: ProblemKind::Finding, ..problem.clone() })
+                let finding = Problem { kind: ProblemKind::Finding, ..with_command(problem.clone()) };
+                Found::about(subject(view, &nodes), finding)
             }
         };
         if matches!(problem.kind, ProblemKind::VolumeFull | ProblemKind::Killed | ProblemKind::TaskNetwork)
@@ -88,7 +89,7 @@ pub(super) fn of_cell(core: &PlacerCore, view: &View, seen: &Seen) -> Vec<Found>
             ProblemKind::Domain | ProblemKind::Certificate | ProblemKind::Proxy => "domains",
             _ => "cell",
         };
-        Found::about(subject.into(), problem)
+        Found::about(subject.into(), with_command(problem))
     };
     problems.into_iter().map(with_subject).collect()
 }
@@ -124,9 +125,36 @@ fn fix_for_job(hint: &str, job: &str) -> Option<Fix> {
     let (command, after) = rest.split_once('`')?;
     let beginnings = [format!("covey restart {job}/"), format!("covey set {job} task.grace=")];
     let value = beginnings.iter().find_map(|beginning| command.strip_prefix(beginning))?;
-    let is_plain = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
     let is_safe = is_plain(job) && is_plain(value) && !job.starts_with('-');
     is_safe.then(|| Fix { command: command.to_owned(), text: format!("{before}{after}") })
+}
+
+fn is_plain(text: &str) -> bool {
+    text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+}
+
+/// Offers the command that a hint names on a line of its own, so that it can be pasted. A hint may come from a worker,
+/// so only known commands are offered. Those that can lose data or lock somebody out stay in the hint, with their conditions.
+fn with_command(problem: Problem) -> Problem {
+    const WITH_NAME: [(&str, &str); 2] =
+        [("covey node prune ", "stops these containers"), ("covey why ", "shows more")];
+    const FIXED: [(&str, &str); 4] = [
+        ("covey image prune", "deletes unused images"),
+        ("covey cell upgrade BINARY", "upgrades all nodes"),
+        ("covey cell upgrade --abort", "cancels the upgrade"),
+        ("covey volume store URL --password-file FILE", "sets where backups are stored"),
+    ];
+    let hint = problem.hint.clone();
+    let is_name = |text: &str| is_plain(text) && !text.starts_with('-');
+    let named = WITH_NAME.iter().find(|(beginning, _)| hint.strip_prefix(*beginning).is_some_and(is_name));
+    match (named, FIXED.iter().find(|(command, _)| hint.contains(*command))) {
+        (Some((_, text)), _) => problem.with_fix(hint, *text),
+        (None, Some((command, text))) if hint == *command => problem.with_fix(hint, *text),
+        (None, Some((command, text))) => {
+            problem.with_fix(*command, *text).with_fix("covey cell doctor", hint)
+        }
+        (None, None) => problem,
+    }
 }
 
 /// Offers the commands of a firewall on a line of their own, so that they can be pasted.
@@ -175,6 +203,20 @@ fn is_limit_command(hint: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn known_commands_in_a_hint_get_a_line_of_their_own() {
+        let offered = |hint: &str| -> Vec<String> {
+            let problem = with_command(Problem { hint: hint.into(), ..Problem::default() });
+            problem.fixes.into_iter().map(|fix| fix.command).collect()
+        };
+        assert_eq!(offered("covey node prune n1"), ["covey node prune n1"]);
+        assert_eq!(
+            offered("delete files; covey image prune --all"),
+            ["covey image prune", "covey cell doctor"]
+        );
+        assert!(offered("covey node prune n1; reboot").is_empty() && offered("covey node rm n1").is_empty());
+    }
 
     #[test]
     fn a_node_cannot_suggest_a_command_of_its_choice() {

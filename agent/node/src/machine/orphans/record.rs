@@ -16,6 +16,7 @@ use std::{
 use agent_member::settings::SOCKET;
 use host::private_files;
 use model::ids::NodeId;
+use sys::os::Context as _;
 
 const EXTENSION: &str = "dir";
 /// The kernel's limit for paths.
@@ -41,8 +42,8 @@ fn path(run: &Path, node: NodeId) -> PathBuf {
 
 /// Records where this agent's data is. The agent counts as running while the file is open.
 pub fn write(node: NodeId, data: &Path) -> io::Result<File> {
-    fs::create_dir_all(directory())?;
-    write_in(directory(), node, data)
+    fs::create_dir_all(directory()).context(directory().display())?;
+    write_in(directory(), node, data).context(path(directory(), node).display())
 }
 
 fn write_in(run: &Path, node: NodeId, data: &Path) -> io::Result<File> {

@@ -12,6 +12,7 @@ use std::{
 use host::sync::locked;
 use model::error::{ErrorCode, Refusal};
 use ring::rand::{SecureRandom as _, SystemRandom};
+use sys::os::Context as _;
 
 /// The valid credentials of a run. Times are in milliseconds since boot, so they remain valid for the next
 /// agent.
@@ -47,7 +48,7 @@ impl Credential {
         let mut secret = [0; 32];
         SystemRandom::new().fill(&mut secret).map_err(|_| io::Error::other("no random numbers"))?;
         let text = format!("{}.{}", api::hex(&secret), now_ms + self.lifetime_ms);
-        replace(&self.file, &text)?;
+        replace(&self.file, &text).context(self.file.display())?;
         texts.swap(0, 1);
         texts[0] = text;
         Ok(self.lifetime_ms / 2)
