@@ -104,6 +104,9 @@ impl Images {
     /// Passes on a result. If the tenant has reached their limit, this reports it, and frees space for the next
     /// attempt.
     pub async fn explain_limit<T>(&self, result: Result<T, Refusal>) -> Result<T, Refusal> {
+        if let Some(Payer { owner, limit_bytes }) = self.payer() {
+            self.inner.journal.forget_older_tenant_limit(&owner, "image space", &format_bytes(limit_bytes));
+        }
         let Err(refusal) = result else { return result };
         let payer = self.payer().filter(|payer| self.inner.store.accounts().take_refusal(&payer.owner));
         let Some(Payer { owner, limit_bytes }) = payer else { return Err(refusal) };

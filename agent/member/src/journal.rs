@@ -263,6 +263,18 @@ impl Journal {
         self.request_self_check();
     }
 
+    /// Forgets that `owner` has reached their limit of `resource`, if that was another limit than `limit`.
+    pub fn forget_older_tenant_limit(&self, owner: &str, resource: &str, limit: &str) {
+        let key = (owner.to_owned(), resource.to_owned());
+        let mut state = locked(&self.state);
+        let reports = &mut state.tenant_limits.reports;
+        if reports.get(&key).is_some_and(|report| report.reached.limit != limit) {
+            reports.remove(&key);
+            drop(state);
+            self.request_self_check();
+        }
+    }
+
     /// Sets whether `owner` is a tenant, whose events are dropped beyond a rate.
     pub fn set_tenant(&self, owner: &str, is_tenant: bool) {
         let mut state = locked(&self.state);

@@ -48,6 +48,11 @@ def start_plain(cell):
     add_note(cell, "second")
 
 
+def back_up(cell):
+    set_store(cell)
+    cell.covey("volume backup db/0")
+
+
 def wait_mirror(cell, state):
     def seen():
         mirrors = [item["mirror"] for item in (cell.json("volume ls") or {}).get("items", []) if item["job"] == "db"]
@@ -56,11 +61,13 @@ def wait_mirror(cell, state):
     return cell.until(seen, f"the mirror to be {state}")
 
 
-def start_mirrored(cell, top=AWAY):
+def start_mirrored(cell, top=AWAY, backup=False):
     """Returns the nodes of the primary and of the secondary."""
     cell.run(db(MIRRORED, top), wait=True)
     add_note(cell, "first")
     mirror = wait_mirror(cell, "in_sync")
+    if backup:
+        back_up(cell)
     return mirror["primary"], mirror["secondary"]
 
 
@@ -104,27 +111,37 @@ def start_empty(cell):
     cell.expect_gone(problem)
 
 
-@kind("volume_unavailable/node_removed", cause="The node with the task's data was removed.", fix=RESTORE, hosts=2)
-def node_removed(cell):
+def remove_node(cell):
     lose_node(cell)
     cell.covey("node rm h2 --force")
-    problem = cell.expect(r"waits for data: its volume data is on h2, which was removed")
+    return cell.expect(r"waits for data: its volume data is on h2, which was removed")
+
+
+@kind("volume_unavailable/node_removed", cause="The node with the task's data was removed.", fix=RESTORE, hosts=2)
+def node_removed(cell):
+    problem = remove_node(cell)
     cell.follow(problem, "covey volume restore")
     has_notes(cell, "first")
     cell.expect_gone(problem)
 
 
-@kind("volume_unavailable/missing", cause="The volume's directory is missing on its node.", fix="Mount the disk that has the volumes.")
-def volume_missing(cell):
+def lose_directory(cell, backup=False):
     cell.run(db(), wait=True)
     add_note(cell, "first")
+    if backup:
+        back_up(cell)
     cell.covey("stop db/0 --wait")
     cell.lab("kill h1")
     volumes = f"{data_of(cell, 'h1')}/volumes"
     cell.sh(f"mv {volumes} {volumes}-disk; mkdir {volumes}")
     cell.lab("start h1")
     cell.until(lambda: "covey:" not in cell.covey("restart db/0", check=False), "the agent")
-    problem = cell.expect(r"its volume data is missing on h1")
+    return volumes, cell.expect(r"its volume data is missing on h1")
+
+
+@kind("volume_unavailable/missing", cause="The volume's directory is missing on its node.", fix="Mount the disk that has the volumes.")
+def volume_missing(cell):
+    volumes, problem = lose_directory(cell)
     problem.says("check that the disk with the volumes of h1 is mounted")
     shows(cell, problem, "covey volume ls", "db/0")
     cell.sh(f"mount --bind {volumes}-disk {volumes}")
@@ -161,8 +178,7 @@ def restore_from_failed_disk(cell):
     cell.expect_gone(problem)
 
 
-@kind("volume_unavailable/not_restored", cause="The cell was restored from a snapshot, but the volume was not.", fix=RESTORE)
-def not_restored(cell):
+def restore_only_cell(cell):
     set_store(cell)
     cell.run(db(), wait=True)
     add_note(cell, "first")
@@ -173,7 +189,12 @@ def not_restored(cell):
     cell.load_image("app:1")
     set_store(cell)
     cell.covey("cell snapshot restore saved --yes")
-    problem = cell.expect(r"its volume data has not been restored")
+    return cell.expect(r"its volume data has not been restored")
+
+
+@kind("volume_unavailable/not_restored", cause="The cell was restored from a snapshot, but the volume was not.", fix=RESTORE)
+def not_restored(cell):
+    problem = restore_only_cell(cell)
     cell.follow(problem, "covey volume restore")
     has_notes(cell, "first")
     cell.expect_gone(problem)
@@ -192,8 +213,8 @@ def follow_promotion(cell, problem, notes, fill=None):
 OUT_OF_SYNC = "The primary copy is unavailable, and the other copy is out of sync."
 
 
-def lose_only_current_copy(cell):
-    primary, secondary = start_mirrored(cell)
+def lose_only_current_copy(cell, backup=False):
+    primary, secondary = start_mirrored(cell, backup=backup)
     cell.lab("crash", secondary)
     add_note(cell, "second")
     cell.lab("crash", primary)
@@ -216,24 +237,34 @@ def promote_old_copy(cell):
     follow_promotion(cell, lose_only_current_copy(cell)[1], "first")
 
 
-@kind("volume_unavailable/partly_mirrored", cause="A mirrored task cannot fail over, because it also has unmirrored data.", fix="Bring back the node. " + PROMOTE, hosts=3)
-def partly_mirrored(cell):
-    primary, _ = start_mirrored(cell)
+def lose_unmirrored_part(cell, backup=False):
+    primary, _ = start_mirrored(cell, backup=backup)
     cell.run(job(f'command = {IDLE}\nsidecar_of = "db"\nshare = ["network"]\nvolumes = [{PLAIN}]', name="side"), wait=True)
     cell.lab("crash", primary)
-    follow_promotion(cell, cell.expect(r"waits for data.*also depends on unmirrored data"), "first")
+    return primary, cell.expect(r"waits for data.*also depends on unmirrored data")
 
 
-@kind("volume_unavailable/copy_failed", cause="The only copy of a mirrored volume is unusable.", fix="Bring back its disk.")
-def copy_failed(cell):
+@kind("volume_unavailable/partly_mirrored", cause="A mirrored task cannot fail over, because it also has unmirrored data.", fix="Bring back the node. " + PROMOTE, hosts=3)
+def partly_mirrored(cell):
+    follow_promotion(cell, lose_unmirrored_part(cell)[1], "first")
+
+
+def lose_only_copy(cell, backup=False):
     cell.run(db(MIRRORED), wait=True)
     add_note(cell, "first")
+    if backup:
+        back_up(cell)
     cell.lab("kill h1")
     image = cell.sh(f"echo {data_of(cell, 'h1')}/mirrors/*/image").strip()
     cell.sh(f"mv {image} {data_of(cell, 'h1')}/away")
     cell.lab("crash h1")
     cell.lab("boot h1")
-    problem = cell.expect(r"has failed on h1, and no other copy can take over")
+    return image, cell.expect(r"has failed on h1, and no other copy can take over")
+
+
+@kind("volume_unavailable/copy_failed", cause="The only copy of a mirrored volume is unusable.", fix="Bring back its disk.")
+def copy_failed(cell):
+    image, problem = lose_only_copy(cell)
     problem.says("bring back h1 or its disk")
     cell.sh(f"mv {data_of(cell, 'h1')}/away {image}")
     has_notes(cell, "first")
@@ -250,30 +281,38 @@ def wait_recorded(cell, primary):
     cell.until(is_recorded, "the ledger to have the primary's position")
 
 
-@kind("volume_unavailable/went_back", cause="A copy was reverted to an older state, and no other copy can take over.", fix="Start the node of the other copy.", hosts=3)
-def went_back(cell):
-    primary, secondary = start_mirrored(cell)
+def revert_primary(cell, backup=False):
+    primary, secondary = start_mirrored(cell, backup=backup)
     cell.lab("snapshot", primary)
     add_note(cell, "second")
     wait_recorded(cell, primary)
     cell.lab("crash", secondary)
     cell.lab("revert", primary)
     cell.lab("boot", primary)
-    problem = cell.expect(r"was reverted to an older state")
+    return secondary, cell.expect(r"was reverted to an older state")
+
+
+@kind("volume_unavailable/went_back", cause="A copy was reverted to an older state, and no other copy can take over.", fix="Start the node of the other copy.", hosts=3)
+def went_back(cell):
+    secondary, problem = revert_primary(cell)
     shows(cell, problem, "covey volume ls", secondary)
     cell.lab("boot", secondary)
     has_notes(cell, "first second")
     cell.expect_gone(problem)
 
 
-@kind("volume_unavailable/in_doubt", cause="After a recovery, it is not known which copy is newer.", fix="Start the nodes of both copies. " + PROMOTE, hosts=3)
-def in_doubt(cell):
-    primary, secondary = start_mirrored(cell)
+def recover_without_copies(cell, backup=False):
+    primary, secondary = start_mirrored(cell, backup=backup)
     cell.lab("crash", primary)
     cell.lab("crash", secondary)
     cell.until(lambda: "covey:" not in cell.covey(f"cell recover --yes --off {primary},{secondary}", check=False), "the recovery")
     cell.lab("boot", secondary)
-    problem = cell.expect(r"may have a newer copy")
+    return primary, secondary, cell.expect(r"may have a newer copy")
+
+
+@kind("volume_unavailable/in_doubt", cause="After a recovery, it is not known which copy is newer.", fix="Start the nodes of both copies. " + PROMOTE, hosts=3)
+def in_doubt(cell):
+    primary, secondary, problem = recover_without_copies(cell)
     cell.until(lambda: re.search(rf"{secondary} +alive", cell.covey("node ls", check=False)), "the secondary's node")
     follow_promotion(cell, problem, "first", {"NODE": secondary})
 

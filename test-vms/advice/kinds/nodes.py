@@ -51,10 +51,12 @@ def copy_is_emptied(cell):
     cell.expect_gone(problem, timeout=120)
 
 
+IMPOSSIBLE = "A node reports a capacity that no machine has."
+IMPOSSIBLE_FIX = "Restart its agent with `--capacity`. If others may control it, remove it with `covey node rm --force`."
 tested_by(
     "capacity/impossible",
-    cause="A node reports a capacity that no machine has.",
-    fix="Restart its agent with `--capacity`. If others may control it, remove it with `covey node rm --force`.",
+    cause=IMPOSSIBLE,
+    fix=IMPOSSIBLE_FIX,
     test="agent/core/tests/place/survey.rs::an_impossible_capacity_is_no_problem_once_the_node_reports_a_real_one",
 )
 

@@ -294,6 +294,7 @@ impl LocalStep {
         if misses_dump && let Ok(outcome) = &mut saved {
             outcome.warning.get_or_insert_with(|| "no dump was made, because the task is not running".into());
         }
+        backups.journal.forget_older_tenant_limit(&job.owner, "backup space", limit.as_deref().unwrap_or(""));
         if let (Err(refusal), Some(limit)) = (&saved, limit)
             && refusal.code == ErrorCode::OverQuota
         {

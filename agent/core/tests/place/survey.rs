@@ -116,6 +116,20 @@ fn an_impossible_capacity_is_no_problem_once_the_node_reports_a_real_one() {
 }
 
 #[test]
+fn an_impossible_capacity_is_no_problem_once_the_node_is_removed() {
+    let mut cell = Cell::new(5);
+    cell.submit("web", 5, "1500m", json!({}));
+    let index = cell.core.tasks().into_iter().find(|task| task.node == Some(NodeId(4))).unwrap().key.index;
+    let liar = cell.change("web", index, |node, _| node.info.capacity = Resources::new(u64::MAX, u64::MAX));
+    let is_listed = |cell: &Cell| {
+        cell.survey().problems(ALL).items.iter().any(|problem| problem.cause.contains("no machine has"))
+    };
+    assert!(is_listed(&cell));
+    cell.entry(Command::Remove { node: liar, proof: None });
+    assert!(!is_listed(&cell));
+}
+
+#[test]
 fn a_dead_rack_is_one_problem_with_all_its_tasks() {
     let mut cell = Cell::new(12);
     (0..12).for_each(|job| cell.submit(&format!("j{job}"), 1, "2", json!({})));

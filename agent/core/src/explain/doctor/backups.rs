@@ -6,6 +6,8 @@ use wire::{backups::MissedBackup, diagnosis::NodeDiagnosis};
 
 use super::{Problem, ProblemKind, approximate_duration, at_risk, broken, list};
 
+const LATE_HINT: &str = "it is still running: check that the store responds, and that a job's `before_backup` and \
+    `backup.dump` end; it then finishes by itself";
 const MEANS: &str = "the last good copy stays in the store; what was written since is lost if the disk fails";
 
 /// Reports backups that are scheduled although the cell has no store.
@@ -50,6 +52,8 @@ pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Problem> {
         ),
         None => ("snapshot of the cell".into(), "covey cell snapshot save --stored tries it now".into()),
     };
+    // A late backup is still running, so a second one would be refused.
+    let hint = if failure.is_some() { hint.as_str() } else { LATE_HINT };
     // All users see findings, but a failure can name the store, a volume's files and the output of a hook.
     let how = match failure {
         None => "is more than an hour late",
@@ -60,5 +64,5 @@ pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Problem> {
     let age = last_ms.map(|ms| approximate_duration(now_ms.saturating_sub(ms)));
     text.extend(age.map(|age| format!("; the last one is {age} old")));
     text.extend((!others.is_empty()).then(|| format!(" ({} more missed)", others.len())));
-    Some(broken(ProblemKind::Backup, vec![node.name.clone()], text, MEANS, &hint))
+    Some(broken(ProblemKind::Backup, vec![node.name.clone()], text, MEANS, hint))
 }

@@ -52,7 +52,7 @@ pub(crate) fn state(mirror: &TaskMirror) -> Option<Problem> {
         }
         MirrorState::Degraded if status.secondary.is_some() => {
             problem.hint = format!(
-                "bring back or repair the node; `covey why {owner}/{job}` shows whether the task runs"
+                "bring back or repair the node, or free space on it; `covey why {owner}/{job}` shows whether the task runs"
             );
         }
         MirrorState::Degraded => {
