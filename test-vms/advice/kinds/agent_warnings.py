@@ -129,6 +129,18 @@ def proxy_image_is_loaded(cell):
     answers(cell)
 
 
+@kind("retrying/proxy", cause="The domain proxy does not load its new configuration.", fix="Read its log, and restart it.", warnings=["the domain proxy has not loaded its new configuration"])
+def proxy_is_restarted(cell):
+    start_site(cell)
+    cell.sh("for pid in $(pgrep -x caddy); do rm -f /proc/$pid/root/tmp/admin.sock; done")
+    cell.run(site('{ name = "other.test", tls = "cell" }'))
+    problem = cell.expect(r"the domain proxy has not loaded its new configuration", "doctor")
+    cell.follow(problem, "covey logs")
+    cell.follow(problem, "covey restart")
+    cell.expect_gone(problem)
+    answers(cell, "https://other.test/")
+
+
 @kind("warning/certificate_store", cause="The placer cannot store a domain's certificate.", fix="Remove the cause that is named, such as root's limit on secrets.", warnings=["cannot store a domain's certificate"])
 def secrets_make_room(cell):
     start_site(cell)

@@ -51,7 +51,10 @@ impl ProxyReloads {
         match failure {
             None => self.0.withdraw(OUTDATED_PROXY),
             Some(_) if !state.pending.is_empty() && pause > RETRY_INTERVALS[0] => {
-                let why = format!("`caddy reload` fails; `covey logs {}` says why", state.job);
+                let why = format!(
+                    "`caddy reload` fails; `covey logs {0}` says why, and `covey restart {0}` starts it anew",
+                    state.job
+                );
                 self.0.report_stuck(OUTDATED_PROXY, why);
             }
             Some(why) if pause == RETRY_INTERVALS[1] => self.0.report_stuck(OUTDATED_PROXY, why),
