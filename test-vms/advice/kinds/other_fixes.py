@@ -28,7 +28,7 @@ def free_disk(cell, host):
 
 def reserve_disk(cell, host):
     """Leaves less than 512 MiB of a 2 GiB disk for other jobs, until `covey stop hog`."""
-    jobs.start(cell, jobs.job("hog", f'require = ["node={host}"]', 'disk = "1250MiB"'))
+    jobs.start(cell, jobs.job("hog", f'require = ["node={host}"]', 'disk = "1550MiB"'))
 
 
 @like(jobs.mirror_too_large, hosts=1, lab_options=["--disk", "2GiB"])
@@ -143,10 +143,10 @@ def stop_for_backup(cell):
     backs_up(cell, problem)
 
 
-@like(data.dump_instead, "or keep the node's data on XFS or btrfs.", lab_options=["--disk", "2GiB"])
+@like(data.dump_instead, "or keep the node's data on XFS or btrfs.", lab_options=["--disk", "4GiB"])
 def reflinks(cell):
     # Without reflinks, a file that keeps changing is copied during the pause.
-    script = "[ -e /data/ready ] || yes | head -c 400000000 > /data/big; sync /data/big; touch /data/ready; while sleep 0.02; do echo >> /data/big; done"
+    script = "[ -e /data/ready ] || yes | head -c 1000000000 > /data/big; sync /data/big; touch /data/ready; while sleep 0.02; do echo >> /data/big; done"
     volumes = f"{data.data_of(cell, 'h1')}/volumes"
     data.set_store(cell)
     cell.run(job(f"{shell(script)}\nvolumes = [{data.PLAIN}]", 'backup = { max_pause = "100ms" }', "db"), wait=True)
@@ -155,7 +155,7 @@ def reflinks(cell):
     problem = cell.expect(r"got no backup")
     problem.says("a file system with reflinks")
     cell.covey("stop db/0 --wait")
-    move = f"truncate -s 2G xfs.img && /sbin/mkfs.xfs -q xfs.img && mkdir xfs && mount -o loop xfs.img xfs && cp -a {volumes}/. xfs && mount --bind xfs {volumes}"
+    move = f"truncate -s 3G xfs.img && /sbin/mkfs.xfs -q xfs.img && mkdir xfs && mount -o loop xfs.img xfs && cp -a {volumes}/. xfs && mount --bind xfs {volumes}"
     node_steps.restart(cell, script=move)
     cell.until(lambda: "covey:" not in cell.covey("restart db/0 --wait", check=False), "the task")
     backs_up(cell, problem)
@@ -377,7 +377,10 @@ def tenant_images(cell):
 
 @like(data.tenant_limit)
 def tenant_connections(cell):
-    run_as_tenant(cell, "node-connections=16", shell("while sleep 1; do for n in $(seq 40); do nc -w 1 10.77.0.1 7411 & done 2>/dev/null; wait; done"))
+    run_as_tenant(cell, "node-connections=16", f"command = {IDLE}")
+    cell.write("site.toml", job(f'command = {HTTPD}\nports = ["http=8080"]', name="site"))
+    cell.covey("run site.toml --owner ann --wait")
+    cell.spawn("covey exec ann/web -- sh -c 'while sleep 0.05; do wget -qO /dev/null http://site:8080/ & done'")
     cell.expect_gone(raise_limit(cell, "connections", {"=N": "=100000"}))
 
 
