@@ -493,6 +493,10 @@ def publishing(port):
     return job(f'command = {HTTPD}\nports = ["http=8080"]', f'publish = ["{port}:8080"]')
 
 
+def serves(cell, port):
+    cell.until(lambda: cell.sh(f"curl -s -m 3 10.77.0.1:{port}", check=False) == "up\n", f"the port {port}")
+
+
 def take_port(cell):
     other = cell.spawn("busybox httpd -f -p 8000")
     cell.until(lambda: ":8000" in cell.sh("ss -ltn"), "the other program")
@@ -506,7 +510,7 @@ def take_port(cell):
 def publish_other_port(cell):
     _, problem = take_port(cell)
     cell.run(publishing(8001))
-    traffic.answers(cell, "http://127.0.0.1:8001/")
+    serves(cell, 8001)
     cell.expect_gone(problem)
 
 
@@ -514,5 +518,5 @@ def publish_other_port(cell):
 def stop_other_program(cell):
     other, problem = take_port(cell)
     end(other)
-    traffic.answers(cell, "http://127.0.0.1:8000/")
+    serves(cell, 8000)
     cell.expect_gone(problem)

@@ -241,7 +241,10 @@ impl Containers {
         let deleted = self.delete_ended_layers(owner);
         if !self.cell.peers.is_worker_here() {
             let ceilings = self.cell.state().node_ceilings(owner);
-            volumes.follow_ceiling(owner, ceilings, &self.bundles)?;
+            if volumes.follow_ceiling(owner, ceilings, &self.bundles)? {
+                // Until now, the pool was reported as full at its old ceiling.
+                self.files.journal.forget_tenant_limits(owner);
+            }
         }
         deleted?;
         volumes.delete_pool_if_empty(owner)

@@ -115,16 +115,21 @@ impl Volumes {
     }
 
     /// Applies a changed ceiling to an existing pool. The pool of an owner who has become an admin may take the whole disk.
+    /// Returns whether the ceiling has changed.
     pub(crate) fn follow_ceiling(
         &self,
         owner: &str,
         ceilings: Option<NodeCeilings>,
         bundles: &Path,
-    ) -> io::Result<()> {
+    ) -> io::Result<bool> {
         let pool = self.pool(owner);
         let bytes = self.ceiling_bytes(ceilings)?;
-        let Ok(_setup) = self.locks.exclusive(&pool.image(), Duration::ZERO) else { return Ok(()) };
-        if ceiling_of(&pool) == Some(bytes) { Ok(()) } else { self.set_ceiling(&pool, bytes, bundles) }
+        let Ok(_setup) = self.locks.exclusive(&pool.image(), Duration::ZERO) else { return Ok(false) };
+        if ceiling_of(&pool) == Some(bytes) {
+            return Ok(false);
+        }
+        self.set_ceiling(&pool, bytes, bundles)?;
+        Ok(ceiling_of(&pool) == Some(bytes))
     }
 
     fn ceiling_bytes(&self, ceilings: Option<NodeCeilings>) -> io::Result<u64> {
