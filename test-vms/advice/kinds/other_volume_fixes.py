@@ -17,7 +17,9 @@ def way_out(first, plant, verb, fix, warning, notes):
         problem.says(warning)
         # The command may be one of several on its line.
         line = next(line for line in problem.text.splitlines() if f"covey volume {verb} " in line)
-        cell.follow(dataclasses.replace(problem, text=line), "covey")
+        # A restore goes to the node that gets the command, and some of these jobs may not run on h1.
+        alive = [node["name"] for node in cell.json("node ls")["items"] if node["state"] == "alive"]
+        cell.follow(dataclasses.replace(problem, text=line), "covey", host=max(alive))
         has_notes(cell, notes)
         cell.expect_gone(problem)
 
@@ -31,11 +33,11 @@ start_empty = functools.partial(way_out, verb="start-empty", fix="Or start empty
 start_empty(data.node_removed, data.remove_node)
 start_empty(data.repair_disk, data.fail_disk)
 start_empty(data.not_restored, data.restore_only_cell)
+start_empty(data.copy_failed, data.lose_only_copy)
 for first, plant in [
     (data.volume_missing, data.lose_directory),
     (data.primary_returns, data.lose_only_current_copy),
     (data.partly_mirrored, data.lose_unmirrored_part),
-    (data.copy_failed, data.lose_only_copy),
     (data.went_back, data.revert_primary),
     (data.in_doubt, data.recover_without_copies),
 ]:
