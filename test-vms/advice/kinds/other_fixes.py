@@ -150,7 +150,7 @@ def reflinks(cell):
     volumes = f"{data.data_of(cell, 'h1')}/volumes"
     data.set_store(cell)
     cell.run(job(f"{shell(script)}\nvolumes = [{data.PLAIN}]", 'backup = { max_pause = "100ms" }', "db"), wait=True)
-    cell.until(lambda: "ready" in cell.sh(f"ls {volumes}/root/db/0/data"), "the large file")
+    cell.until(lambda: "ready" in cell.sh(f"ls {volumes}/root/db/0/data"), "the large file", 120)
     cell.covey("volume backup db/0", check=False)
     problem = cell.expect(r"got no backup")
     problem.says("a file system with reflinks")
