@@ -34,11 +34,11 @@ start_empty(data.node_removed, data.remove_node)
 start_empty(data.repair_disk, data.fail_disk)
 start_empty(data.not_restored, data.restore_only_cell)
 start_empty(data.copy_failed, data.lose_only_copy)
+start_empty(data.went_back, data.revert_primary)
+restore(data.partly_mirrored, data.lose_unmirrored_part)
 for first, plant in [
     (data.volume_missing, data.lose_directory),
     (data.primary_returns, data.lose_only_current_copy),
-    (data.partly_mirrored, data.lose_unmirrored_part),
-    (data.went_back, data.revert_primary),
     (data.in_doubt, data.recover_without_copies),
 ]:
     restore(first, plant)
