@@ -283,6 +283,7 @@ fn handle(
         BackupRequest::Secrets { recipient, after, by } => {
             Box::pin(snapshots::seal(backups, from, by, recipient, after))
         }
+        BackupRequest::Home { job } => Box::pin(volumes::home_here(backups, from, job)),
         BackupRequest::Holders { job, index } => {
             Box::pin(volumes::holders_here(backups, VolumeKey { job, index }))
         }

@@ -26,6 +26,8 @@ pub enum BackupRequest {
     Secrets { recipient: String, after: Option<SecretKey>, by: Principal },
     /// Asks the placer which nodes have a task's volumes. The response is `Holders`.
     Holders { job: JobKey, index: u32 },
+    /// Asks the placer for a node that the job may use, preferably the sender. The response is `Home`.
+    Home { job: JobKey },
     /// Runs one step. The node sends any number of `Working` frames, followed by the step's response. Closing
     /// the stream cancels the step.
     Step { job: JobKey, index: u32, step: Step, by: Option<Principal> },
@@ -107,6 +109,8 @@ pub enum BackupResponse {
     },
     /// The nodes that have the volumes, ordered from oldest to newest data.
     Holders(Vec<Holder>),
+    /// `None` if the job may use no live full node.
+    Home(Option<NodeId>),
     Working,
     Copied {
         backup: Backup,

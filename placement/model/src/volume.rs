@@ -113,12 +113,24 @@ impl UnavailableVolume {
             "if there is a backup, restore it on another node, without what was written since; never \
              restore one member of a cluster such as etcd: replace it with an empty member"
         };
-        if self.name != STAY_VOLUME {
+        if matches!(self.cause, Unavailability::CopyFailed | Unavailability::WentBack) {
+            let text = format!(
+                "if there is a backup, discard the copy on {node} and restore it, without what was written \
+                 since; never restore one member of a cluster such as etcd: replace it with an empty member"
+            );
+            add(&format!("covey volume restore {key} --replace"), &text);
+        } else if self.name != STAY_VOLUME {
             add(&while_stopped(format!("covey volume restore {key}")), restore);
         }
         let mut start_empty = "start the task without its data".to_string();
         if matches!(self.cause, Unavailability::NodeGone | Unavailability::DiskFailed) {
             start_empty.push_str(&format!(", which {node} keeps under another name"));
+        }
+        if self.cause == Unavailability::PartlyMirrored {
+            start_empty.push_str(
+                "; then, for each sidecar with unmirrored volumes: \
+                 `covey stop SIDECAR/0 && covey volume start-empty SIDECAR/0 && covey restart SIDECAR/0`",
+            );
         }
         add(&while_stopped(format!("covey volume start-empty {key}")), &start_empty);
         ways

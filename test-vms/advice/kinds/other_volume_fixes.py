@@ -17,9 +17,7 @@ def way_out(first, plant, verb, fix, warning, notes):
         problem.says(warning)
         # The command may be one of several on its line.
         line = next(line for line in problem.text.splitlines() if f"covey volume {verb} " in line)
-        # A restore goes to the node that gets the command, and some of these jobs may not run on h1.
-        alive = [node["name"] for node in cell.json("node ls")["items"] if node["state"] == "alive"]
-        cell.follow(dataclasses.replace(problem, text=line), "covey", host=max(alive))
+        cell.follow(dataclasses.replace(problem, text=line), "covey")
         has_notes(cell, notes)
         cell.expect_gone(problem)
 
@@ -33,13 +31,13 @@ start_empty = functools.partial(way_out, verb="start-empty", fix="Or start empty
 start_empty(data.node_removed, data.remove_node)
 start_empty(data.repair_disk, data.fail_disk)
 start_empty(data.not_restored, data.restore_only_cell)
-start_empty(data.copy_failed, data.lose_only_copy)
-start_empty(data.went_back, data.revert_primary)
 restore(data.partly_mirrored, data.lose_unmirrored_part)
 for first, plant in [
     (data.volume_missing, data.lose_directory),
     (data.primary_returns, data.lose_only_current_copy),
     (data.in_doubt, data.recover_without_copies),
+    (data.copy_failed, data.lose_only_copy),
+    (data.went_back, data.revert_primary),
 ]:
     restore(first, plant)
     start_empty(first, plant)
@@ -56,6 +54,17 @@ def unmirrored_part_returns(cell):
     problem.says(f"bring back {primary} or its disk")
     cell.lab("boot", primary)
     has_notes(cell, "first")
+    cell.expect_gone(problem)
+
+
+@like(data.partly_mirrored, "Or start the task and its sidecars empty.")
+def start_empty_with_sidecar(cell):
+    _, problem = data.lose_unmirrored_part(cell)
+    problem.says("for each sidecar with unmirrored volumes")
+    cell.follow(problem, "covey volume start-empty")
+    cell.follow(problem, "covey stop", {"SIDECAR": "side"})
+    has_notes(cell, "")
+    cell.until(lambda: "yes" in cell.covey("exec side -- echo yes", check=False).split(), "the sidecar to run")
     cell.expect_gone(problem)
 
 

@@ -130,7 +130,7 @@ pub async fn fill(
 }
 
 /// Puts an offer into the volumes that `task` mounts, for `covey volume restore --into`. The node `on` defaults to the
-/// only one that can make the copy, then to the one with the volumes, and then to this one.
+/// only one that can make the copy, then to the one with the volumes, and then to one that the job may use.
 ///
 /// # Errors
 /// A failure leaves the old data in place.
@@ -151,10 +151,11 @@ pub async fn restore(
     };
     let present = volumes::check_target(backups, &target, replace).await?;
     let usual = match offer.supply {
-        Supply::Live(node) => node,
-        Supply::Backup(_) => present.unwrap_or(backups.cell.me()),
+        Supply::Live(node) => Some(node),
+        Supply::Backup(_) => present,
     };
-    install(backups, by, offer, &target, on.unwrap_or(usual), renamed, replace).await
+    let node = volumes::home(backups, on.or(usual), &task.job).await?;
+    install(backups, by, offer, &target, node, renamed, replace).await
 }
 
 async fn install(

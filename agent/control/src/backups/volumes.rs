@@ -10,10 +10,11 @@ use api::{
 };
 use model::{
     error::{ErrorCode, Refusal},
-    ids::{Generation, NodeId, Principal},
+    ids::{Generation, JobKey, NodeId, Principal},
     job::Job,
     volume::VolumeKey,
 };
+use placement::view::NodeStatus;
 use tokio::time::{Instant, sleep};
 use wire::backups::{BackupRequest, BackupResponse, Holder, Step};
 
@@ -29,6 +30,45 @@ pub(super) async fn holders_here(backups: &Backups, key: VolumeKey) -> Result<Ba
     let holders = backups.placer.read(move |core| moves::holders(core, &key));
     let holders = holders.await.flatten().ok_or_else(no_placer)?;
     Ok(BackupResponse::Holders(holders))
+}
+
+/// Chooses a node that a job may use, preferably `asker`. Runs on the placer.
+pub(super) async fn home_here(
+    backups: &Backups,
+    asker: NodeId,
+    job: JobKey,
+) -> Result<BackupResponse, Refusal> {
+    let ledger = backups.cell.state();
+    let job = ledger.jobs.get(&job).and_then(|record| record.job().ok());
+    let Some(job) = job else { return Ok(BackupResponse::Home(Some(asker))) };
+    let home = backups.placer.read(move |core| {
+        let (_, view) = core.view()?;
+        let usable = view.nodes.iter().filter(|(id, node)| {
+            let takes_data =
+                node.status == NodeStatus::Live && !node.has_failed_disk() && !ledger.is_worker(**id);
+            takes_data && job.allows(|label| node.label(label))
+        });
+        Some(usable.min_by_key(|(id, node)| (node.is_being_emptied(), **id != asker)).map(|(id, _)| *id))
+    });
+    Ok(BackupResponse::Home(home.await.flatten().ok_or_else(no_placer)?))
+}
+
+/// Returns the node `given`, or else one on which the job's task can start with restored volumes.
+pub(super) async fn home(backups: &Backups, given: Option<NodeId>, job: &JobKey) -> Result<NodeId, Refusal> {
+    if let Some(node) = given {
+        return Ok(node);
+    }
+    let placer = backups.cell.placer().ok_or_else(no_placer)?;
+    let message = match ask(backups, placer, BackupRequest::Home { job: job.clone() }).await {
+        Ok(BackupResponse::Home(Some(node))) => return Ok(node),
+        Ok(_) => format!("{job} may not run on any live node that can take its volumes"),
+        // A placer of version 2.0 does not know the request.
+        Err(_) => return Ok(backups.cell.me()),
+    };
+    Err(Refusal::conflict(
+        message,
+        "change the job's `require` or `tolerate`, or choose a node with --on NODE",
+    ))
 }
 
 fn no_placer() -> Refusal {
@@ -216,7 +256,7 @@ pub async fn save(
     copy(backups, by, volume_key, node, Step::Save).await
 }
 
-/// Restores a backup on the node `on`. The default is the live node with the newest volumes, or else this node.
+/// Restores a backup on the node `on`. The default is the live node with the newest volumes, or else one that the job may use.
 pub async fn restore(
     backups: &Backups,
     by: &Principal,
@@ -229,7 +269,7 @@ pub async fn restore(
     let on = on.map(|name| find_node(&backups.cell.state(), &name)).transpose()?;
     let present = check_target(backups, volume_key, replace).await?;
     let backup = owned::choose(backups, by, volume_key, backup).await?;
-    let node = on.or(present).unwrap_or(backups.cell.me());
+    let node = home(backups, on.or(present), &volume_key.job).await?;
     restore_on_node(backups, by, volume_key, node, |generation| Step::Restore { backup, generation, replace })
         .await
 }

@@ -226,7 +226,7 @@ pub(crate) struct Restore {
     /// A prefix of the backup's id [default: the newest]
     #[arg(value_name = "ID")]
     pub(crate) backup: Option<String>,
-    /// Restore on this node [default: the volumes' node, or else the one you are connected to]
+    /// Restore on this node [default: the volumes' node, or else one that the job may use]
     #[arg(long, value_name = "NODE")]
     pub(crate) on: Option<String>,
     /// Discard the current data in the volumes

@@ -57,6 +57,7 @@ const FORBIDDEN: &str = r#"
 {"image": {"credentials": {"registries": []}}}
 {"image": {"blob": {"digest": LAYER, "from": 0}}}
 {"backup": "store"}
+{"backup": {"home": {"job": JOB}}}
 {"backup": {"secrets": {"recipient": RECIPIENT, "by": "root"}}}
 {"backup": {"holders": {"job": JOB, "index": 0}}}
 {"backup": {"step": {"job": JOB, "index": 0, "step": "save"}}}

@@ -151,6 +151,7 @@ impl PeerRequest {
                 | BackupRequest::Receive { .. }
                 | BackupRequest::Store
                 | BackupRequest::Secrets { .. }
+                | BackupRequest::Home { .. }
                 | BackupRequest::Holders { .. } => Never,
             },
             PeerRequest::Monitoring(request) => match request {

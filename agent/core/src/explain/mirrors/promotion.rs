@@ -117,8 +117,12 @@ impl Copies<'_> {
     }
 
     fn no_copy(&self, message: &str) -> Refusal {
+        let primary =
+            self.view.nodes.get(&self.mirror.pair.primary).filter(|it| it.status == NodeStatus::Live);
+        let replace = primary.map(|it| format!(" --replace  # discards the copy on {}", it.name));
+        let replace = replace.unwrap_or_default();
         let hint = format!(
-            "bring back a node with a complete copy, or restore a backup: covey volume restore {}",
+            "bring back a node with a complete copy, or restore a backup: covey volume restore {}{replace}",
             self.request.key
         );
         Refusal::conflict(message, &hint)
