@@ -132,7 +132,7 @@ def proxy_image_is_loaded(cell):
 @kind("retrying/proxy", cause="The domain proxy does not load its new configuration.", fix="Read its log, and restart it.", warnings=["the domain proxy has not loaded its new configuration"])
 def proxy_is_restarted(cell):
     start_site(cell)
-    cell.sh(f"rm $(find {cell.lab_directory}/h1/data -xdev -name admin.sock)")
+    cell.sh(f"for pid in $(pgrep -x caddy); do if grep -q {cell.name} /proc/$pid/cgroup; then rm /proc/$pid/root/tmp/admin.sock; fi; done")
     cell.run(site('{ name = "other.test", tls = "cell" }'))
     problem = cell.expect(r"the domain proxy has not loaded its new configuration", "doctor")
     cell.follow(problem, "covey logs")

@@ -149,7 +149,7 @@ def reflinks(cell):
     script = "[ -e /data/ready ] || yes | head -c 1000000000 > /data/big; sync /data/big; touch /data/ready; while sleep 0.02; do echo >> /data/big; done"
     volumes = f"{data.data_of(cell, 'h1')}/volumes"
     data.set_store(cell)
-    cell.run(job(f"{shell(script)}\nvolumes = [{data.PLAIN}]", 'backup = { max_pause = "100ms" }', "db"), wait=True)
+    cell.run(job(f"{shell(script)}\nvolumes = [{data.PLAIN}]", 'backup = { max_pause = "400ms" }', "db"), wait=True)
     cell.until(lambda: "ready" in cell.sh(f"ls {volumes}/root/db/0/data"), "the large file", 120)
     cell.covey("volume backup db/0", check=False)
     problem = cell.expect(r"got no backup")

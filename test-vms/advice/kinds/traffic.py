@@ -181,7 +181,8 @@ def overload(cell, clients, pattern):
 def takes_all(cell, problem, clients):
     cell.covey(f"wait {PROXY}")
     answers(cell)
-    assert "all held" in hoard(cell, clients)[0]
+    # covey follows the change with a version of its own, which has the new budget.
+    cell.until(lambda: "all held" in hoard(cell, clients)[0], "the proxy to take all connections")
     cell.expect_gone(problem)
 
 

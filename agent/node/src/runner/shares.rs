@@ -111,8 +111,7 @@ impl Shares {
 }
 
 impl Containers {
-    /// Returns whether they have changed.
-    fn set_ceilings(&self, owner: &str, ceilings: NodeCeilings) -> bool {
+    fn set_ceilings(&self, owner: &str, ceilings: NodeCeilings) {
         let mut has_changed = false;
         for share in locked(&self.shares.runs).values_mut().filter(|share| share.owner == owner) {
             has_changed |= share.ceilings != ceilings;
@@ -121,7 +120,6 @@ impl Containers {
         if has_changed {
             self.files.journal.forget_tenant_limits(owner);
         }
-        has_changed
     }
 
     /// Registers a run that is about to start. For a tenant's run, this reduces the log size in `config` to what
@@ -259,21 +257,14 @@ impl Containers {
     }
 
     fn review_shares(&self) {
-        let mut changed = Vec::new();
         for owner in self.shares.owners() {
             self.files.journal.set_tenant(&owner, true);
-            if let Some(ceilings) = self.ceilings_in_ledger(&owner)
-                && self.set_ceilings(&owner, ceilings)
-            {
-                changed.push(owner.clone());
+            if let Some(ceilings) = self.ceilings_in_ledger(&owner) {
+                self.set_ceilings(&owner, ceilings);
             }
             self.review_processes(&owner);
         }
         self.review_traffic();
-        // That has reported the packets that were dropped under the old ceilings.
-        for owner in changed {
-            self.files.journal.forget_tenant_limits(&owner);
-        }
         self.receive_terminals();
     }
 }

@@ -28,6 +28,8 @@ pub(super) struct Installed {
     dropped: Vec<Dropped>,
     /// The owners who had too many connections at the last count.
     full: BTreeSet<String>,
+    /// Each owner's ceiling at the last count.
+    ceilings: BTreeMap<String, u64>,
 }
 
 #[derive(Default)]
@@ -87,14 +89,17 @@ impl Containers {
             .warn_while("only the rate of tenants' connections is limited", counts.as_ref().err());
         let counts = counts.unwrap_or_default();
         let mut full = BTreeSet::new();
-        for (owner, tenant) in tenants {
+        for (owner, tenant) in &tenants {
             let used: u64 = tenant.addresses.iter().filter_map(|address| counts.get(address)).sum();
             if used >= tenant.ceiling {
-                self.report_connection_limit(&owner, &tenant);
-                full.insert(owner);
+                self.report_connection_limit(owner, tenant);
+                full.insert(owner.clone());
             }
         }
-        locked(&self.shares.traffic).full = full;
+        let mut installed = locked(&self.shares.traffic);
+        installed.full = full;
+        installed.ceilings = tenants.into_iter().map(|(owner, tenant)| (owner, tenant.ceiling)).collect();
+        drop(installed);
         self.install_traffic_limits();
     }
 
@@ -125,6 +130,11 @@ impl Containers {
             return;
         }
         for (((owner, share), now), before) in shares.iter().zip(&dropped).zip(&installed.dropped) {
+            // Packets that were dropped under an earlier ceiling say nothing about the present one.
+            let earlier = installed.ceilings.get(owner);
+            if earlier.zip(tenants.get(owner)).is_some_and(|(earlier, tenant)| *earlier != tenant.ceiling) {
+                continue;
+            }
             if now.incoming > before.incoming {
                 let limit = format!("{} a second", share.incoming_per_second);
                 let option = Some("node-connections=N");
