@@ -5,7 +5,7 @@ import re
 import time
 from pathlib import Path
 
-from catalogue import kind
+from catalogue import cannot_plant, kind
 from cell import IDLE
 from kinds import data, heal, jobs, other_fixes, tasks, traffic, voters
 from kinds.other_fixes import like, raise_limit, run_as_tenant, succeeds
@@ -48,6 +48,12 @@ def tenant_incoming_connections(cell):
     cell.expect_gone(raise_limit(cell, "incoming connections", {"=N": "=100000"}))
 
 
+@like(data.tenant_limit, hosts=2)
+def tenant_new_incoming_connections(cell):
+    receive_clients(cell, "node-connections=1000", 50000)
+    cell.expect_gone(raise_limit(cell, "new incoming connections", {"=N": "=1000000"}))
+
+
 # A mounted pool gets more inodes only with `CAP_SYS_RESOURCE`, which a sandbox may withhold.
 @like(data.tenant_limit, lab_options=["--vm"])
 def tenant_files(cell):
@@ -85,7 +91,6 @@ def node_for_oom(cell):
     problem = cell.expect(r"since h1 was out of memory", "doctor")
     problem.says("add a node")
     cell.lab("add h2")
-    # A running task does not move to a new node by itself.
     cell.covey("node drain h1")
     cell.until(lambda: [task.get("node") for task in jobs.tasks(cell, "web") if task["state"] == "running"] == ["h2"], "the move")
     cell.covey(allocate)
@@ -294,3 +299,17 @@ def serve_plain_http(cell):
     shows(cell, in_sentence(problem, r"covey logs --access \w+"), "covey", "502")
     cell.run(traffic.site(), wait=True)
     recovers(cell, problem)
+
+
+cannot_plant(
+    "pending/unreadable",
+    cause="The cell cannot read a job's stored definition.",
+    fix="Roll back to a version that `covey job history` lists.",
+    reason="The cell accepts only definitions that it can read.",
+)
+cannot_plant(
+    "reachability/no_address",
+    cause="The cell has used up its service addresses.",
+    fix="Delete jobs that you no longer need, and submit the job again.",
+    reason="It takes 65,534 services.",
+)

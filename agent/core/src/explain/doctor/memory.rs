@@ -45,7 +45,7 @@ pub(super) fn killed(facts: &CellFacts, found: &mut Vec<Problem>) {
             let text = format!("{job}: {killed}, since {} was out of memory", list(&nodes));
             (
                 text,
-                "covey report top shows which tasks use the memory; run fewer there, or add a node"
+                "covey report top shows which tasks use the memory; run fewer there, or add a node and drain this one"
                     .to_owned(),
             )
         } else {
