@@ -10,7 +10,7 @@ use host::{sync::locked, ticks::tick};
 use oci_network::{ConnectionTable, IncomingShare};
 use tokio::task::spawn_blocking;
 
-use super::traffic::{MAX_RATE, MIN_RATE, TABLE_PARTS};
+use super::traffic::{INCOMING, MAX_RATE, MIN_RATE, TABLE_PARTS};
 use crate::runner::Containers;
 
 /// Equals the interval of usage measurements, so that an idle node does not wake up more often.
@@ -52,12 +52,7 @@ impl Containers {
         journal.warn_while(WARNING, deleted.as_ref().err());
         for ((owner, share), count) in tenants.iter().zip(deleted.unwrap_or_default()) {
             if count > 0 {
-                journal.tenant_limit(
-                    owner,
-                    "incoming connections",
-                    share.ceiling,
-                    Some("node-connections=N"),
-                );
+                journal.tenant_limit(owner, INCOMING, share.ceiling, Some("node-connections=N"));
             }
         }
     }

@@ -19,6 +19,14 @@ const SECONDS_TO_FILL: u64 = 16;
 pub(super) const MIN_RATE: u64 = 100;
 pub(super) const MAX_RATE: u64 = 1_000_000;
 
+/// The names of two limits in reports.
+pub(super) const INCOMING: &str = "incoming connections";
+const NEW_INCOMING: &str = "new incoming connections";
+
+fn per_second(rate: u32) -> String {
+    format!("{rate} a second")
+}
+
 /// The state of the packet rules.
 #[derive(Default)]
 pub(super) struct Installed {
@@ -67,6 +75,10 @@ impl Containers {
                 udp_ports: tenant.udp_ports,
                 incoming_per_second: incoming_rate(tenant.ceiling, table_size),
             };
+            // A published port is also limited on nodes where the owner has no task.
+            let journal = &self.files.journal;
+            journal.forget_older_tenant_limit(&owner, NEW_INCOMING, &per_second(share.incoming_per_second));
+            journal.forget_older_tenant_limit(&owner, INCOMING, &tenant.ceiling.to_string());
             wanted.insert(owner, share);
         }
         if installed.shares.as_ref() == Some(&wanted) {
@@ -136,9 +148,9 @@ impl Containers {
                 continue;
             }
             if now.incoming > before.incoming {
-                let limit = format!("{} a second", share.incoming_per_second);
+                let limit = per_second(share.incoming_per_second);
                 let option = Some("node-connections=N");
-                self.files.journal.tenant_limit(owner, "new incoming connections", limit, option);
+                self.files.journal.tenant_limit(owner, NEW_INCOMING, limit, option);
             }
             if now.queries > before.queries {
                 let limit = format!("{QUERIES_PER_SECOND} a second");
