@@ -447,6 +447,8 @@ pub struct Confinement {
     pub new_privileges: bool,
     /// Whether to omit the system call filter.
     pub no_seccomp: bool,
+    /// Whether the filter lets processes create and enter namespaces of their own.
+    pub nested_namespaces: bool,
     /// Restricts what the kernel counts only for the whole machine: AIO contexts and pseudoterminals.
     pub is_tenant: bool,
     /// Makes the container privileged, which overrides `drop_capabilities`. It must have no user namespace.
@@ -478,6 +480,11 @@ impl Confinement {
             && let Some(linux) = spec.linux_mut()
         {
             linux.set_seccomp(None);
+        }
+        if self.nested_namespaces
+            && let Some(linux) = spec.linux_mut()
+        {
+            linux.set_seccomp(Some(seccomp::nesting_profile()?));
         }
         if self.is_tenant {
             annotate(spec, TENANT, "true");

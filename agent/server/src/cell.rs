@@ -52,16 +52,16 @@ impl ReadHandler for calls::SummarizeCell {
     }
 }
 
-impl ChangeHandler for calls::SetCell {
+impl ChangeHandler for calls::SetCell { images: Default::default(),
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let calls::SetCell { lost_after_ms, range, node_loss, domains, mut logs } = self.clone();
+        let calls::SetCell { lost_after_ms, range, node_loss, domains, images, mut logs } = self.clone();
         if let Some(name) = logs.logs_headers.as_mut().filter(|name| !name.is_empty() && !name.contains('/'))
         {
             *name = format!("{}/{name}", cx.by());
         }
-        settings::set(cx, Command::Set { lost_after_ms, range, node_loss, domains, logs }).await
+        settings::set(cx, Command::Set { lost_after_ms, range, node_loss, domains, images, logs }).await
     }
 }
 

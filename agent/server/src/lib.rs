@@ -6,7 +6,7 @@
 //! 1. [`listeners`] accept connections, and [`dispatch`] passes each call to its handler. Only this layer sees the
 //!    whole [`Server`].
 //! 2. Each feature implements the handlers of its calls: `jobs`, `stacks`, `copies`, `tasks`, `nodes`, `cell`, `access`, `observe`,
-//!    `explain`, `alerts` and `storage`. A handler receives the request's context, which has
+//!    `explain`, `alerts`, `builds` and `storage`. A handler receives the request's context, which has
 //!    the handles of [`Common`], and the one component that it names as its `State`.
 //! 3. [`request`] has what all features share, including authorization and the handler traits.
 //!
@@ -15,6 +15,7 @@
 
 mod access;
 mod alerts;
+mod builds;
 mod cell;
 mod copies;
 pub mod dispatch;

@@ -136,6 +136,9 @@ const CALLS: &str = r#"
 {"images": {"prune_images": {"unused_ms": 999999999}}}
 {"images": {"log_in_to_registry": {"registry": "127.0.0.1:1", "user": "a", "password": "s3cret"}}}
 {"images": {"log_out_of_registry": {"registry": "127.0.0.1:1"}}}
+{"builds": {"start_build": {"stack": {"owner": "ann", "name": "none"}, "architecture": "none"}}}
+{"builds": {"supply_image": {JOB, "reference": "hello:1"}}}
+{"builds": {"import_build": {JOB, "name": "none:1"}}}
 {"volumes": {"list_volumes": {}}}
 {"volumes": {"remove_volumes": {JOB, "index": 0}}}
 {"volumes": {"start_empty": {JOB, "index": 0}}}
@@ -328,7 +331,7 @@ fn every_verb_has_a_request() {
 /// Calls that reach into a job. Their action is `entering`, so the receiving node checks the job's rights.
 const ENTER_DIRECTLY: &str =
     "Exec CopyOut CopyIn PortForward RemoveVolumes MoveVolumes EvacuateVolumes AccessFiles
-    ListBackupFiles FetchBackup CheckRestore
+    ListBackupFiles FetchBackup CheckRestore SupplyImage ImportBuild
     BackUpVolumes RestoreVolumes VerifyVolumes";
 /// Calls that propose a command, for which the ledger checks the job's rights.
 const ENTER_BY_COMMAND: &str =
@@ -336,11 +339,11 @@ const ENTER_BY_COMMAND: &str =
     ForgetVolumes StartEmpty RenameVolumes Start StartAll SetMirrorTarget PromoteCopy ChangeStack RollBackStack
     BeginCopy RenewCopy RemoveCopy";
 /// Calls that are no way into a job. An image name is private to its user, and a job keeps the digest that it was
-/// submitted with. `CopyStack` enters its original through `BeginCopy`.
+/// submitted with. `CopyStack` enters its original through `BeginCopy`, and `StartBuild` its job through `RunAll`.
 const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
-    ShowStack ListReleases ShowSource ListVariables CopyStack
+    ShowStack ListReleases ShowSource ListVariables CopyStack StartBuild
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
     ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains
     ShowPropagation ShowTraffic ReadAccessLog ShowMirror ListTokens CreateApiToken RemoveToken";

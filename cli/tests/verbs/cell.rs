@@ -187,6 +187,7 @@ fn the_cell_and_its_settings() {
         [
             Call::from(calls::ShowCell {}),
             Call::from(calls::SetCell {
+                images: Default::default(),
                 domains: Default::default(),
                 lost_after_ms: Some(5000),
                 node_loss: Default::default(),

@@ -166,6 +166,9 @@ fn about_tasks() -> Vec<Call> {
 fn about_images_secrets_and_alerts() -> Vec<Call> {
     vec![
         Call::from(calls::LoadImage { path: "/a.tar".into(), name: Some("a:1".into()) }),
+        Call::from(calls::StartBuild { stack: name(), architecture: "amd64".into() }),
+        Call::from(calls::SupplyImage { job: name(), reference: "a:1".into() }),
+        Call::from(calls::ImportBuild { job: name(), name: "a:1".into() }),
         Call::from(calls::UploadImage {
             name: "a:1".into(),
             share: true,
@@ -271,6 +274,7 @@ fn about_the_cell() -> Vec<Call> {
         Call::from(calls::Thaw {}),
         Call::from(calls::ShowCell {}),
         Call::from(calls::SetCell {
+            images: Default::default(),
             domains: Default::default(),
             lost_after_ms: Some(1000),
             node_loss: Default::default(),

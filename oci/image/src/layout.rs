@@ -3,6 +3,7 @@
 
 mod docker;
 mod error;
+mod export;
 mod files;
 mod oci;
 mod upload;
@@ -24,6 +25,7 @@ use crate::{
 };
 
 pub use self::error::Error;
+pub use self::export::export;
 pub use self::upload::{PushedArchive, Upload, UploadedFile};
 
 /// A stored and unpacked image with a name.

@@ -182,7 +182,7 @@ fn mode(_: &Metadata) -> u32 {
     0o755
 }
 
-fn header(kind: EntryType, size: u64) -> Header {
+pub(crate) fn header(kind: EntryType, size: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_size(size);

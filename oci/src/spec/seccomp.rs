@@ -71,6 +71,9 @@ swapoff swapon sysfs syslog _sysctl umount umount2 unshare uselib userfaultfd us
 const CLONE_NEW: [u64; 7] =
     [0x0002_0000, 0x0200_0000, 0x0400_0000, 0x0800_0000, 0x1000_0000, 0x2000_0000, 0x4000_0000];
 
+/// The calls with which a builder sets up a container in a user namespace of its own.
+const NESTING: &str = "clone mount pivot_root sethostname setns umount umount2 unshare";
+
 /// Allowed execution domains: Linux, Linux32, both with the legacy memory layout, and the query of the present one.
 const PERSONALITIES: [u64; 5] = [0, 0x8, 0x20000, 0x20008, 0xffff_ffff];
 
@@ -112,7 +115,16 @@ pub fn profile(granted: &[Capability]) -> Result<LinuxSeccomp, OciSpecError> {
 }
 
 fn profile_on(processor: &Processor, granted: &[Capability]) -> Result<LinuxSeccomp, OciSpecError> {
-    let opened: BTreeSet<&str> = granted.iter().flat_map(|by| syscalls_for(*by).split_whitespace()).collect();
+    let opened = granted.iter().flat_map(|by| syscalls_for(*by).split_whitespace()).collect();
+    profile_with(processor, &opened)
+}
+
+/// The profile of a container that may create namespaces, but has no extra capabilities.
+pub(crate) fn nesting_profile() -> Result<LinuxSeccomp, OciSpecError> {
+    profile_with(&THIS, &NESTING.split_whitespace().collect())
+}
+
+fn profile_with(processor: &Processor, opened: &BTreeSet<&str>) -> Result<LinuxSeccomp, OciSpecError> {
     let refused: Vec<&str> = REFUSED.split_whitespace().filter(|name| !opened.contains(name)).collect();
     let mut rules = vec![allow(ALLOWED)?, allow(processor.own_calls)?, refuse(&refused.join(" "))?];
     if !opened.is_empty() {
@@ -219,6 +231,9 @@ mod tests {
             assert!(!named(&admin, refuse).contains(name) && named(&admin, allow).contains(name), "{name}");
         }
         assert!(named(&admin, allow).contains("clone3") && !named(&admin, refuse).contains("clone"));
+        let nesting = nesting_profile().unwrap();
+        assert!(named(&nesting, allow).contains("unshare") && !named(&nesting, refuse).contains("clone"));
+        assert!(["bpf", "keyctl", "fsopen"].iter().all(|name| named(&nesting, refuse).contains(*name)));
         assert!(named(&admin, refuse).contains("reboot"));
     }
 

@@ -9,6 +9,7 @@
 mod access;
 mod alerts;
 mod backups;
+mod builds;
 mod cell;
 mod copies;
 mod declaration;
@@ -33,6 +34,7 @@ pub use self::{
     access::*,
     alerts::*,
     backups::*,
+    builds::*,
     cell::*,
     copies::*,
     declaration::{
@@ -106,6 +108,7 @@ features! {
     Cell(CellCall),
     Access(AccessCall),
     Images(ImagesCall),
+    Builds(BuildsCall),
     Volumes(VolumesCall),
     Backups(BackupsCall),
     Secrets(SecretsCall),

@@ -134,6 +134,8 @@ impl Response for crate::documents::copies::StackCopied {}
 impl Response for change::StoppedHere {}
 impl Response for http::KeysEnded {}
 impl Response for http::Link {}
+impl Response for images::BuildStarted {}
+impl Response for images::ImageSupplied {}
 impl Response for images::ImagePorts {}
 impl Response for images::ImageRemoved {}
 impl Response for images::RegistryLogin {}

@@ -336,7 +336,7 @@ impl<'a> Service<'a> {
                 self.record_places(if is_list { "domain" } else { "domain.0" }, node);
             }
             match &node.data {
-                _ if ["name", "stack"].contains(&path[0]) || path[..] == ["task", "image"] => {
+                _ if ["name", "stack", "builder"].contains(&path[0]) || path[..] == ["task", "image"] => {
                     return Err(node.at.says(format!("`x-covey` cannot change `{key}`")));
                 }
                 _ if path[..] == [PATHS_KEY] => match node.text()? {

@@ -3,6 +3,7 @@
 pub(crate) mod clock;
 pub(crate) mod freeze;
 pub(crate) mod held_changes;
+pub(crate) mod image_settings;
 pub(crate) mod log_forwarding;
 pub(crate) mod network;
 pub(crate) mod recovery;

@@ -86,6 +86,7 @@ pub use crate::{
         clock::{ClockStep, RETENTION_MS},
         freeze::Freeze,
         held_changes::{Held, HeldChange, Item, Surplus},
+        image_settings::ImageSettings,
         log_forwarding::{LogForwarding, LogSettings},
         network::{CellNetwork, MemberNetwork},
         recovery::{CellGeneration, Recoveries, RecoveryProof, RecoveryStep},
@@ -464,6 +465,8 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "model::is_default")]
         domains: DomainSettings,
         #[serde(default, skip_serializing_if = "model::is_default")]
+        images: ImageSettings,
+        #[serde(default, skip_serializing_if = "model::is_default")]
         logs: LogSettings,
     },
     /// Freezes the cell for `for_ms` after the entry's `at_ms`, or until `Thaw`.
@@ -643,6 +646,11 @@ impl Command {
             | Command::Rotation(RotationStep::Dismiss)
             | Command::StepRelease { .. }
             | Command::StepUpdate { step: UpdateStep::Ready, .. } => level::LEVEL_2_1,
+            Command::Set { images, .. } if !model::is_default(images) => level::LEVEL_2_1,
+            Command::Grant { give, .. } if give.contains(access::grants::BUILD) => level::LEVEL_2_1,
+            Command::ApiToken { token, .. } if token.rights.contains(access::grants::BUILD) => {
+                level::LEVEL_2_1
+            }
             Command::Mirror(step) => step.change.level(),
             Command::Grant { give, .. } if access::claims::has_new_claim(give) => level::LEVEL_2_1,
             Command::ApiToken { token, .. } if access::claims::has_new_claim(&token.rights) => {
@@ -766,9 +774,9 @@ impl Ledger {
             }
             Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
             Command::Grant { principal, give, take } => self.change_rights(at, principal, give, take),
-            Command::Set { lost_after_ms, range, node_loss, domains, logs } => {
+            Command::Set { lost_after_ms, range, node_loss, domains, images, logs } => {
                 let log_forwarding = self.changed_log_forwarding(logs, at.ms)?;
-                self.set(*lost_after_ms, *range, *node_loss, domains, log_forwarding)
+                self.set(*lost_after_ms, *range, *node_loss, domains, images, log_forwarding)
             }
             Command::Freeze { for_ms } => self.begin_freeze(at, *for_ms),
             Command::Thaw { until_ms } => Ok(self.thaw(at, *until_ms)),

@@ -1,6 +1,7 @@
 //! A job, as its document describes it.
 
 pub mod backup;
+pub mod builder;
 pub mod confine;
 pub mod constraint;
 pub mod container;

@@ -377,6 +377,7 @@ fn settings_of_the_cell() {
     assert_formats([
         (
             Command::Set {
+                images: Default::default(),
                 domains: Default::default(),
                 lost_after_ms: Some(500),
                 node_loss: Default::default(),
@@ -387,6 +388,7 @@ fn settings_of_the_cell() {
         ),
         (
             Command::Set {
+                images: Default::default(),
                 domains: Default::default(),
                 lost_after_ms: None,
                 node_loss: Default::default(),
@@ -397,6 +399,7 @@ fn settings_of_the_cell() {
         ),
         (
             Command::Set {
+                images: Default::default(),
                 domains: Default::default(),
                 lost_after_ms: None,
                 node_loss: Default::default(),
@@ -423,6 +426,7 @@ fn access() {
         Command::Login { key_hash, token_hash },
         Command::Join { node, name: "h1".into(), token_hash: nodes, addr: Some("10.0.0.1:7411".into()) },
         Command::Set {
+            images: Default::default(),
             domains: Default::default(),
             lost_after_ms: Some(500),
             node_loss: Default::default(),
@@ -473,6 +477,7 @@ fn entries_about_the_loss_of_nodes() {
         recover_after_ms: None,
     };
     let set = Command::Set {
+        images: Default::default(),
         domains: Default::default(),
         lost_after_ms: None,
         range: None,

@@ -154,6 +154,7 @@ impl Script {
             }
             "set" => self.set(words[1]),
             "lost-after" => self.entry(Command::Set {
+                images: Default::default(),
                 domains: Default::default(),
                 lost_after_ms: Some(words[1].parse().unwrap()),
                 range: None,
@@ -366,6 +367,7 @@ impl Script {
     fn set(&mut self, json: &str) {
         let node_loss = serde_json::from_str(json).unwrap();
         self.entry(Command::Set {
+            images: Default::default(),
             domains: Default::default(),
             lost_after_ms: None,
             range: None,

@@ -125,6 +125,7 @@ impl TestCell {
     /// Sets `lost-after`, and disables the brake, which would replace 20 tasks a second however fast the placer is.
     pub(super) async fn set_lost_after(&self, lost_after_ms: u64) {
         let settings = Command::Set {
+            images: Default::default(),
             domains: Default::default(),
             lost_after_ms: Some(lost_after_ms),
             range: None,

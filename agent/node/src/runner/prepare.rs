@@ -248,6 +248,7 @@ fn confinement(task: &TaskSpec) -> Result<Confinement, Failure> {
         switches_users: container.processes.iter().any(|process| process.user.is_some()),
         new_privileges: container.privileges.new_privileges,
         no_seccomp: container.privileges.no_seccomp,
+        nested_namespaces: container.builder,
         is_tenant: task.ceilings.is_some(),
         privileged,
         host_namespaces: host_namespaces.collect(),

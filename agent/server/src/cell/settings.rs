@@ -41,6 +41,7 @@ fn settings(ledger: &Ledger) -> CellSettings {
         release_key: ledger.settings.release_key.clone(),
         node_loss: ledger.settings.node_loss.with_defaults(),
         domains: DomainSettings { acme_ca, ..domains.clone() },
+        images: ledger.settings.images.clone(),
         logs: LogSettings {
             logs: forwarding.map(|it| it.url.clone()),
             logs_headers: forwarding.and_then(|it| it.headers.as_ref()).map(ToString::to_string),

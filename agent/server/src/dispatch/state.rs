@@ -16,6 +16,7 @@ use agent_node::{observe::metrics::task_metrics::Scraper, runner::Containers};
 use tokio::sync::{Notify, watch};
 
 use crate::{
+    builds::Builds,
     copies::Copies,
     https::Site,
     nodes::Nodes,
@@ -57,7 +58,8 @@ pub struct Server {
     pub(crate) copies: Copies,
     pub(crate) images: Images,
     pub(crate) scraper: Arc<Scraper>,
-    pub(crate) uploads: Uploads,
+    pub(crate) uploads: Arc<Uploads>,
+    pub(crate) builds: Builds,
     pub(crate) tasks: Tasks,
     pub(crate) directory: Arc<Directory>,
     pub(crate) nodes: Nodes,
@@ -74,6 +76,7 @@ impl Server {
         let images = containers.storage.images.clone();
         let directory = Arc::new(Directory::new(handles, containers.clone(), local_services));
         let queries = Arc::new(Queries::new(handles));
+        let uploads = Arc::new(Uploads::new(images.clone()));
         Server {
             intake: Intake::default(),
             admin_intake: Intake::default(),
@@ -85,7 +88,8 @@ impl Server {
                 images: images.clone(),
             },
             node: handles.node.clone(),
-            uploads: Uploads::new(images.clone()),
+            builds: Builds { tasks: Tasks::new(handles, containers.clone()), uploads: uploads.clone() },
+            uploads,
             tasks: Tasks::new(handles, containers.clone()),
             nodes: Nodes::new(handles, containers.tree.clone(), containers.mirrors.clone(), left),
             statements: Statements::new(queries.clone(), containers.tree.clone()),
@@ -134,6 +138,7 @@ handler_states! {
     Arc<Containers> => containers,
     Audit => audit,
     Backups => control.backups,
+    Builds => builds,
     Copies => copies,
     Directory => directory,
     Examiner => control.examiner,

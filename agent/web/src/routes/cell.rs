@@ -21,7 +21,7 @@ use api::{
     recovery::RecoverCall,
     rotation::{DEFAULT_GRACE_MS, RotateCall},
 };
-use ledger::{DomainSettings, LogSettings, NodeLossSettings};
+use ledger::{DomainSettings, ImageSettings, LogSettings, NodeLossSettings};
 use model::{job::Band, network::Ipv4Net, resources::Resources};
 
 use crate::{
@@ -128,6 +128,8 @@ pub(super) fn changes() -> Vec<Route> {
             acme: Option<String>, acme_ca: Option<String>, proxy_image: Option<String>,
             /// The networks of the CDNs or load balancers in front of the proxy, separated by commas.
             trusted_proxies: Option<String>,
+            /// The images in which builds and git run. An empty string restores the default.
+            build_image: Option<String>, git_image: Option<String>,
             /// The URL of an OTLP receiver for the logs of all tasks. An empty string turns forwarding off.
             logs: Option<String>,
             /// The name of a secret with the HTTP headers for that receiver.
@@ -135,8 +137,9 @@ pub(super) fn changes() -> Vec<Route> {
         ) -> Cell, |_| {
             let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms, recover_after_ms: None };
             let domains = DomainSettings { acme, acme_ca, proxy_image, trusted_proxies };
+            let images = ImageSettings { build_image, git_image };
             let logs = LogSettings { logs, logs_headers };
-            calls::SetCell { lost_after_ms, range, node_loss, domains, logs }
+            calls::SetCell { lost_after_ms, range, node_loss, domains, images, logs }
         }),
         Route::post::<calls::Freeze>("/v1/cell/freeze"),
         Route::post::<calls::Thaw>("/v1/cell/thaw"),

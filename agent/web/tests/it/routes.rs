@@ -8,9 +8,9 @@ use crate::support::{FULL, Site};
 
 /// Streams of bytes in both directions; and a key must not make or end other keys, or change which authority a node trusts. Only
 /// the machine's service manager announces a shutdown. An invitation needs a command that waits on the new machine.
-/// A copy of a stack needs a command that deploys to it.
+/// A copy of a stack needs a command that deploys to it, and a build one that drives it.
 /// The last four are steps of commands: of `volume rm`, of `volume move`, of `drain`, and of `snapshot save` with a key.
-const WITHOUT_ROUTE: [&str; 22] = [
+const WITHOUT_ROUTE: [&str; 25] = [
     "CopyStack",
     "BeginCopy",
     "RenewCopy",
@@ -23,6 +23,9 @@ const WITHOUT_ROUTE: [&str; 22] = [
     "PortForward",
     "UploadBinary",
     "UploadImage",
+    "StartBuild",
+    "SupplyImage",
+    "ImportBuild",
     "CreateHttpKey",
     "EndHttpKeys",
     "Trust",

@@ -287,6 +287,8 @@ pub(crate) enum Setting {
     /// The contents of the file.
     AcmeCa(String),
     ProxyImage(String),
+    BuildImage(String),
+    GitImage(String),
     TrustedProxies(String),
     Logs(String),
     LogsHeaders(String),
@@ -311,6 +313,8 @@ impl std::str::FromStr for Setting {
                 .map_err(|why| format!("cannot read {value}: {why}")),
             "trusted-proxies" | "trusted_proxies" => Ok(Setting::TrustedProxies(value.into())),
             "proxy-image" => Ok(Setting::ProxyImage(value.into())),
+            "build-image" => Ok(Setting::BuildImage(value.into())),
+            "git-image" => Ok(Setting::GitImage(value.into())),
             // The client checks the URL too, so that a password in it does not reach the audit log.
             "logs" if value.is_empty() || ledger::LogSettings::is_url(value) => {
                 Ok(Setting::Logs(value.into()))
@@ -326,7 +330,8 @@ impl std::str::FromStr for Setting {
             }
             other => Err(format!(
                 "unknown setting `{other}`; the settings are: lost-after, range, trusted-proxies, logs, \
-                 logs-headers, acme, acme-ca, proxy-image, brake-nodes, brake-rate, rebalance-after"
+                 logs-headers, acme, acme-ca, proxy-image, build-image, git-image, brake-nodes, brake-rate, \
+                 rebalance-after"
             )),
         }
     }

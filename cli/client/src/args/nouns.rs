@@ -236,6 +236,10 @@ pub(crate) enum Cell {
     /// proxy-image: an image with Caddy 2.11 or newer, for the proxy that serves domains; default:
     /// caddy:2.11.4-alpine, pinned by digest.
     ///
+    /// build-image, git-image: an image with buildah and a shell, for builds in the cell (default:
+    /// quay.io/buildah/stable:v1.43.0), and one with git and ssh, for `covey stack follow` (default:
+    /// docker.io/alpine/git:v2.49.1).
+    ///
     /// brake-nodes, brake-rate: if brake-nodes nodes (default 6) are lost within a minute, only brake-rate of
     /// their tasks (default 20) are replaced per second.
     ///

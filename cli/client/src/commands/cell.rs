@@ -5,7 +5,7 @@ pub(crate) mod recovery;
 pub(crate) mod upgrades;
 
 use api::{Call, calls, documents::cell::rotation::Rotation, rotation::RotateCall};
-use ledger::{DomainSettings, LogSettings, NodeLossSettings};
+use ledger::{DomainSettings, ImageSettings, LogSettings, NodeLossSettings};
 use model::error::ErrorCode;
 use serde_json::json;
 
@@ -23,6 +23,7 @@ pub(super) async fn set(settings: Vec<Setting>, session: &Session) -> Result<(),
     let mut range = None;
     let mut node_loss = NodeLossSettings::default();
     let mut domains = DomainSettings::default();
+    let mut images = ImageSettings::default();
     let mut logs = LogSettings::default();
     for setting in settings {
         match setting {
@@ -36,10 +37,14 @@ pub(super) async fn set(settings: Vec<Setting>, session: &Session) -> Result<(),
             Setting::AcmeCa(pem) => domains.acme_ca = Some(pem),
             Setting::TrustedProxies(networks) => domains.trusted_proxies = Some(networks),
             Setting::ProxyImage(image) => domains.proxy_image = Some(image),
+            Setting::BuildImage(image) => images.build_image = Some(image),
+            Setting::GitImage(image) => images.git_image = Some(image),
             Setting::RebalanceAfter(after) => node_loss.rebalance_after_ms = Some(after.millis()),
         }
     }
-    session.show(calls::SetCell { lost_after_ms, range, node_loss, domains, logs }, output::cell).await
+    session
+        .show(calls::SetCell { lost_after_ms, range, node_loss, domains, images, logs }, output::cell)
+        .await
 }
 
 /// `covey cell ca`.

@@ -1,6 +1,6 @@
 //! Calls about the whole cell: its settings, freezes, rotations, recoveries and upgrades.
 
-use ledger::{Binary, DomainSettings, LogSettings, NodeLossSettings, Release};
+use ledger::{Binary, DomainSettings, ImageSettings, LogSettings, NodeLossSettings, Release};
 use model::{image::Architecture, job::files::MAX_SECRET_NAME, network::Ipv4Net};
 
 use super::{
@@ -56,6 +56,8 @@ calls! {
         node_loss: NodeLossSettings,
         #[serde(default, skip_serializing_if = "model::is_default")]
         domains: DomainSettings,
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        images: ImageSettings,
         #[serde(default, skip_serializing_if = "model::is_default")]
         logs: LogSettings,
     } -> Cell {
@@ -185,6 +187,14 @@ calls! {
     pub struct ShowUpgrade {} -> Upgrade {
         route: Direct,
         verb: Verb::new("upgrade --status", Need::Login, Audited::IfDenied),
+    }
+}
+
+impl Bounded for ImageSettings {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let ImageSettings { build_image, git_image } = self;
+        build_image.check("build_image", MAX_IMAGE)?;
+        git_image.check("git_image", MAX_IMAGE)
     }
 }
 

@@ -71,6 +71,8 @@ pub struct CellSettings {
     #[serde(flatten)]
     pub domains: ledger::DomainSettings,
     #[serde(flatten)]
+    pub images: ledger::ImageSettings,
+    #[serde(flatten)]
     pub logs: ledger::LogSettings,
     /// Settings from newer versions of covey, passed through unchanged.
     #[serde(flatten)]

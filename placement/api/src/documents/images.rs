@@ -69,6 +69,22 @@ pub struct ImagePorts {
     pub cmd: Vec<String>,
 }
 
+/// A build whose job has been submitted.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct BuildStarted {
+    /// The name of the job, without its owner.
+    pub job: String,
+}
+
+/// An image that a build has received.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ImageSupplied {
+    /// The same digest as in [`ImagePorts`].
+    pub digest: String,
+}
+
 /// The output of `covey image rm`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -36,6 +36,8 @@ const NO_SECCOMP: &str = "kernel.no_seccomp";
 const HOST_NAMESPACES: &str = "kernel.host_namespaces";
 /// Run privileged containers. This includes every right that begins with `kernel.`.
 const PRIVILEGED: &str = "privileged";
+/// Build images in the cell, in a task that may create namespaces.
+pub const BUILD: &str = "build";
 /// The ulimits that protect other tasks, each with the highest value that needs no right.
 const GUARDED_ULIMITS: [(&str, u64); 5] =
     [("memlock", 8 << 20), ("msgqueue", 819_200), ("nice", 0), ("rtprio", 0), ("sigpending", 4096)];
@@ -58,12 +60,13 @@ const NFS: &str = "nfs:";
 
 /// Every right that can be granted, with its description. The help of `covey user grant` and the documentation are
 /// generated from this table.
-pub const RIGHTS: [(&str, &str); 20] = [
+pub const RIGHTS: [(&str, &str); 21] = [
     ("jobs:OWNER", "change the jobs of OWNER, and see what they contain: a team has jobs in common"),
     ("read.jobs", "see the environment, commands, logs and versions of all jobs"),
     ("admin.jobs", "change and see all jobs"),
     ("domain:SUFFIX", "serve a domain and all names below it, such as domain:example.org; domain:* for all"),
     ("ports:FROM-TO", "publish the ports in a range, such as ports:8000-8099; ports:8080 for one"),
+    ("build", "build images in the cell, in tasks that may create user namespaces"),
     ("band.production", "run jobs in the band production without quota"),
     ("band.monitoring", "run jobs in the band monitoring without quota"),
     ("estimate.off", "reserve the full limits of tasks, whatever they use"),
@@ -95,7 +98,7 @@ pub(crate) fn is_right(text: &str) -> bool {
     };
     let band = |name: &str| Band::ALL.iter().any(|band| band.is_prod() && band.as_str() == name);
     [ADMIN_JOBS, READ_JOBS, HOST_NETWORK, HOST_USERS, NO_SECCOMP, NO_ESTIMATE, LONG_GRACE].contains(&text)
-        || [PRIVILEGED, HOST_NAMESPACES].contains(&text)
+        || [PRIVILEGED, HOST_NAMESPACES, BUILD].contains(&text)
         || Claim::parse(text).is_some()
         || text.strip_prefix(JOBS).is_some_and(name::is_label)
         || text.strip_prefix(BAND).is_some_and(band)
@@ -143,6 +146,7 @@ pub(crate) fn container_rights(container: &Container) -> Vec<String> {
     let sysctls = (!container.sysctls.is_empty()).then(|| format!("{CAPABILITY}net_admin"));
     let network = container.network.is_host().then(|| HOST_NETWORK.to_string());
     let seccomp = privileges.no_seccomp.then(|| NO_SECCOMP.to_string());
+    let build = container.builder.then(|| BUILD.to_string());
     let raises_ulimit = GUARDED_ULIMITS
         .iter()
         .any(|(name, most)| container.ulimits.get(*name).is_some_and(|limit| limit.hard > *most));
@@ -156,6 +160,7 @@ pub(crate) fn container_rights(container: &Container) -> Vec<String> {
         .chain(network)
         .chain(sysctls)
         .chain(seccomp)
+        .chain(build)
         .chain(ulimits)
         .collect()
 }
@@ -240,7 +245,7 @@ impl Ledger {
     ///
     /// # Errors
     /// Returns `denied` with the missing rights and the command that grants them.
-    pub(crate) fn authorize_job(&self, principal: &Principal, owner: &str, job: &Job) -> Result<(), Refusal> {
+    pub fn authorize_job(&self, principal: &Principal, owner: &str, job: &Job) -> Result<(), Refusal> {
         self.check_stack_version(principal, owner, job)?;
         if let Some(listed) = &job.task.container.identity {
             self.authorize_identity(principal, owner, &job.name, listed)?;

@@ -6,7 +6,7 @@ use model::{error::Refusal, network::Ipv4Net};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::log_forwarding::LogForwarding;
+use super::{image_settings::ImageSettings, log_forwarding::LogForwarding};
 use crate::{AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, UnknownFields};
 
 /// The valid range of `lost_after_ms`. Shorter values would move tasks after every network glitch, and longer
@@ -29,6 +29,8 @@ pub struct Settings {
     pub node_loss: NodeLossSettings,
     #[serde(skip_serializing_if = "model::is_default")]
     pub domains: DomainSettings,
+    #[serde(skip_serializing_if = "model::is_default")]
+    pub images: ImageSettings,
     #[serde(skip_serializing_if = "model::is_default")]
     pub backups: BackupSettings,
     #[serde(skip_serializing_if = "model::is_default")]
@@ -89,6 +91,7 @@ impl Default for Settings {
             release_key: None,
             node_loss: NodeLossSettings::default(),
             domains: DomainSettings::default(),
+            images: ImageSettings::default(),
             backups: BackupSettings::default(),
             alerts: Arc::default(),
             log_forwarding: None,
@@ -105,10 +108,12 @@ impl Ledger {
         range: Option<Ipv4Net>,
         node_loss: NodeLossSettings,
         domains: &DomainSettings,
+        images: &ImageSettings,
         log_forwarding: Option<LogForwarding>,
     ) -> Result<Answer, Refusal> {
         let mut new = self.settings.clone();
         new.domains.change(domains)?;
+        new.images.change(images)?;
         new.log_forwarding = log_forwarding;
         if let Some(ms) = lost_after_ms {
             if !LOST_AFTER_RANGE_MS.contains(&ms) {

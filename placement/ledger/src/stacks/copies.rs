@@ -9,6 +9,7 @@ use model::{
     error::Refusal,
     ids::{JobKey, base_name},
     job::{
+        builder,
         confine::{Confinement, LeftOut, confine},
         document::StoredJob,
         name::is_label,
@@ -92,7 +93,11 @@ impl Ledger {
             let message = format!("cannot make {stack} a copy of {original}: {what} exists already");
             Refusal::conflict(message, "choose another name for the copy, or remove that first")
         };
-        let is_own = |record: &JobRecord| record.stored().stack() == Some(stack.name.as_str());
+        // The copy's images may have been built already.
+        let build = stack.sibling(&builder::name(&stack.name));
+        let is_own = |record: &JobRecord| {
+            record.stored().stack() == Some(stack.name.as_str()) && !record.stored().is_builder()
+        };
         if self.stacks.get(stack).is_some_and(|known| !known.is_cleared)
             || self.jobs_of(&stack.owner).any(|(_, record)| is_own(record))
         {
@@ -101,7 +106,7 @@ impl Ledger {
         if let Some(secret) = self.secrets_of_stack(stack).first() {
             return Err(taken(format!("the secret {secret}")));
         }
-        let mut volumes = self.volumes.of_owner(&stack.owner);
+        let mut volumes = self.volumes.of_owner(&stack.owner).filter(|(key, _)| key.job != build);
         if let Some((key, _)) = volumes.find(|(_, record)| record.stack.as_ref() == Some(&stack.name)) {
             return Err(taken(format!("a volume of {key}")));
         }
@@ -161,12 +166,14 @@ impl Ledger {
                 return Err(Refusal::conflict(message, "choose another name, or remove the copy"));
             }
             let Some(stack) = stack.filter(|stack| self.stack_copy(stack).is_some()) else { continue };
-            if holder.is_none() {
+            let is_builder = StoredJob::new(document).is_builder();
+            if holder.is_none() && !is_builder {
                 self.check_unused(job)?;
             }
             let copy = self.open_copy(&stack)?;
             copy.jobs.insert(job.name.clone());
-            copy.has_had_jobs = true;
+            // The end of its first build must not end a copy that is still empty.
+            copy.has_had_jobs |= !is_builder;
         }
         for (job, document) in documents.into_iter().filter(|(job, _)| self.copy_with_job(job).is_some()) {
             let mut confined = document.clone();

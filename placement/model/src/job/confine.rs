@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 
 use super::{
     Band,
+    document::StoredJob,
     network::{Destination, OWNER_PREFIX},
     stack::Published,
     timing::SCHEDULE_KEYS,
@@ -63,6 +64,10 @@ pub struct LeftOut {
 ///
 /// The job's name, and the names by which it refers to other jobs, must already be those of the copy.
 pub fn confine(document: &mut Value, confinement: &Confinement<'_>) -> Vec<LeftOut> {
+    // A build is valid only in the form that covey gives it, which has none of the copy's data or secrets.
+    if StoredJob::new(document).is_builder() {
+        return Vec::new();
+    }
     let name = document["name"].as_str().unwrap_or_default().to_string();
     let Some(job) = document.as_object_mut() else { return Vec::new() };
     let mut confiner = Confiner { name, own_jobs: confinement.jobs, left_out: Vec::new() };

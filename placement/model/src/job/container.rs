@@ -45,6 +45,8 @@ pub struct Container {
     pub copy_of: Option<String>,
     /// What the task of a copy may reach besides the jobs of its stack.
     pub copy_allow: BTreeSet<Destination>,
+    /// Whether the task builds images. It may create namespaces, and reaches only what is outside the cell.
+    pub builder: bool,
     /// The addresses of DNS servers that replace the node's.
     pub dns_servers: Vec<String>,
     /// Search domains that replace the node's.

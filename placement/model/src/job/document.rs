@@ -92,6 +92,9 @@ impl Job {
         check_job(&root, &job)?;
         arguments::check(&root)?;
         let table = root.table(&JOB)?;
+        if job.task.container.builder && !super::builder::is_unchanged(&job, document) {
+            table.refuse(&["builder"], "is only for the job that covey submits for a build", "remove it")?;
+        }
         backup::check(&table, &job)?;
         labels::check_system(&table, job.kind)?;
         count::check(&table, &job)?;

@@ -43,6 +43,16 @@ pub struct Group {
 impl Group {
     /// Returns the group of a task of `owner`.
     pub fn of(owner: &str, container: &Container) -> Group {
+        if container.builder {
+            // Without a network, a build has no peers.
+            let confined_to = Some([Destination::Outside].into());
+            return Group {
+                owner: owner.into(),
+                stack: container.stack.clone(),
+                confined_to,
+                ..Group::default()
+            };
+        }
         let default = container.networks.is_empty().then_some(DEFAULT_NETWORK);
         let written = container.networks.iter().map(String::as_str).chain(default);
         let networks = written.map(|name| match name.strip_prefix(OWNER_PREFIX) {

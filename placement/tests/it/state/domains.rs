@@ -181,6 +181,7 @@ fn entries_about_domains() {
             ..DomainSettings::default()
         };
         Command::Set {
+            images: Default::default(),
             lost_after_ms: None,
             range: None,
             node_loss: Default::default(),

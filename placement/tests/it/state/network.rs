@@ -26,6 +26,7 @@ fn report(world: &mut World, node: u64, report: NodeNetwork) -> Blocks {
 
 fn set_range(range: &str) -> Command {
     Command::Set {
+        images: Default::default(),
         lost_after_ms: None,
         range: Some(net(range)),
         node_loss: Default::default(),

@@ -75,7 +75,7 @@ fn command() -> impl Strategy<Value = Command> {
         3 => (node(), select(vec!["h1", "H1", "h2", "h3"]), hash(), option::of(Just("10.0.0.1:7411".to_string())))
             .prop_map(|(node, name, token_hash, addr)| Command::Join { node, name: name.into(), token_hash, addr }),
         2 => (hash(), hash()).prop_map(|(key_hash, token_hash)| Command::Login { key_hash, token_hash }),
-        1 => (50..200u64).prop_map(|ms| Command::Set { domains: Default::default(), lost_after_ms: Some(ms), node_loss: Default::default(), range: None, logs: Default::default() }),
+        1 => (50..200u64).prop_map(|ms| Command::Set { images: Default::default(), domains: Default::default(), lost_after_ms: Some(ms), node_loss: Default::default(), range: None, logs: Default::default() }),
         1 => node().prop_map(|node| Command::Remove { node, proof: None }),
         1 => (node(), any::<bool>(), any::<bool>())
             .prop_map(|(node, on, leaves)| Command::Drain { node, on, leaves, within_ms: None }),

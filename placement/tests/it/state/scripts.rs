@@ -159,6 +159,7 @@ impl Run {
                 Command::Address { node: node(id), addr: addr.to_string(), key_hash: None }
             }
             ["set", ms] => Command::Set {
+                images: Default::default(),
                 domains: Default::default(),
                 lost_after_ms: ms.parse().ok(),
                 node_loss: Default::default(),

@@ -300,6 +300,10 @@ impl<'a> Job<'a> {
 
     fn failed(&self) -> Option<Found> {
         let record = &self.census.wanted.record;
+        // The client of a build reports its failure.
+        if record.stored().is_builder() {
+            return None;
+        }
         let (mut found, task) = self.select(ProblemKind::Failed, ["has failed", "have failed"], |task| {
             task.condition == Condition::Failed
         })?;

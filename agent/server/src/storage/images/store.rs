@@ -9,13 +9,13 @@ use std::{
 
 use agent_control::{errors::invalid, turns::PerPrincipal};
 use agent_core::explain::documents;
-use agent_images::{Images, names::private_names, own_manifest};
+use agent_images::{Images, Push, names::private_names, own_manifest};
 use agent_member::journal::Journal;
 use api::{
     calls,
     documents::{
         Coverage, List,
-        images::{Image, ImagePorts, ImagesPruned},
+        images::{ArchiveFile, Image, ImagePorts, ImagesPruned},
     },
 };
 use host::{clock, own_thread::in_own_thread};
@@ -47,11 +47,11 @@ use crate::request::{
 
 /// The maximum interval between progress messages. A client that hears nothing for too long treats this node
 /// as dead.
-const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+pub(crate) const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Receives the images that clients upload.
 pub(crate) struct Uploads {
-    images: Images,
+    pub(crate) images: Images,
     /// Each user may load one archive at a time, because that takes a thread and far more memory than the request.
     loads: PerPrincipal<1>,
 }
@@ -59,6 +59,54 @@ pub(crate) struct Uploads {
 impl Uploads {
     pub(crate) fn new(images: Images) -> Self {
         Uploads { loads: Default::default(), images }
+    }
+
+    /// Checks that the client may store an image as `name`, and returns the name under which it is stored.
+    pub(crate) async fn admit(&self, cx: &Context<'_>, name: &str, share: bool) -> Result<Reference, Refusal> {
+        let images = &self.images.charged_to(namespace(cx));
+        let reference = images.name_of_upload(name, namespace(cx), share)?;
+        images.check_jobs_using(&cx.stamp.principal, name)?;
+        images.make_room_for(&reference).await?;
+        Ok(reference)
+    }
+
+    /// Collects those of the files that the cell has.
+    pub(crate) async fn begin(&self, cx: &Context<'_>, files: &[ArchiveFile], out: &mut Out) -> Result<Push, Stopped> {
+        let images = &self.images.charged_to(namespace(cx));
+        let turns = self.loads.semaphore(&cx.stamp.principal);
+        let beginning = async {
+            let _turn = turns.acquire().await;
+            images.begin_push(&cx.stamp.principal, files).await
+        };
+        let what = "collecting the layers that the cell has";
+        Ok(out.during(what, MAX_PROGRESS_INTERVAL, Box::pin(beginning)).await??)
+    }
+
+    /// Loads a push whose files have all arrived. `name` is what the client calls the image.
+    pub(crate) async fn load(
+        &self,
+        cx: &Context<'_>,
+        push: Push,
+        reference: Reference,
+        name: &str,
+        pushed_bytes: u64,
+        out: &mut Out,
+    ) -> Result<List<Image>, Stopped> {
+        let images = &self.images.charged_to(namespace(cx));
+        let turns = self.loads.semaphore(&cx.stamp.principal);
+        let what = format!("loading {name}");
+        let turn = out.during(&what, MAX_PROGRESS_INTERVAL, turns.clone().acquire_owned()).await?.ok();
+        let source = Source::Pushed(push.archive());
+        let loaded = load_file(cx.journal, images, source, Some(reference), turn, what, out).await;
+        // A client that has lost its connection may come back for another attempt.
+        if !matches!(loaded, Err(Stopped::Frame(_))) {
+            push.finish();
+        }
+        let mut loaded = loaded?;
+        for image in &mut loaded.items {
+            image.pushed_bytes = Some(pushed_bytes);
+        }
+        Ok(loaded)
     }
 }
 
@@ -91,35 +139,12 @@ impl UploadHandler for calls::UploadImage {
         read: Incoming<'_>,
         out: &mut Out,
     ) -> Responded<Self> {
-        let name = self.name.as_str();
-        let images = &uploads.images.charged_to(namespace(cx));
-        let reference = images.name_of_upload(name, namespace(cx), self.share)?;
-        images.check_jobs_using(&cx.stamp.principal, name)?;
-        images.make_room_for(&reference).await?;
+        let reference = uploads.admit(cx, &self.name, self.share).await?;
         out.request_upload().await?;
-        let turns = uploads.loads.semaphore(&cx.stamp.principal);
-        let beginning = async {
-            let _turn = turns.acquire().await;
-            images.begin_push(&cx.stamp.principal, &self.files).await
-        };
-        let what = "collecting the layers that the cell has";
-        let mut push = out.during(what, MAX_PROGRESS_INTERVAL, Box::pin(beginning)).await??;
+        let mut push = uploads.begin(cx, &self.files, out).await?;
         out.item(push.missing_files()).await?;
         let pushed_bytes = push.receive(read).await?;
-
-        let what = format!("loading {name}");
-        let turn = out.during(&what, MAX_PROGRESS_INTERVAL, turns.clone().acquire_owned()).await?.ok();
-        let source = Source::Pushed(push.archive());
-        let loaded = load_file(cx.journal, images, source, Some(reference), turn, what, out).await;
-        // A client that has lost its connection may come back for another attempt.
-        if !matches!(loaded, Err(Stopped::Frame(_))) {
-            push.finish();
-        }
-        let mut loaded = loaded?;
-        for image in &mut loaded.items {
-            image.pushed_bytes = Some(pushed_bytes);
-        }
-        Ok(loaded)
+        uploads.load(cx, push, reference, &self.name, pushed_bytes, out).await
     }
 }
 
@@ -201,7 +226,7 @@ async fn load_file(
 }
 
 /// Returns the user to whom this client's image names are private, or `None` for an admin.
-fn namespace<'a>(cx: &'a Context<'_>) -> Option<&'a str> {
+pub(crate) fn namespace<'a>(cx: &'a Context<'_>) -> Option<&'a str> {
     (cx.ledger().role(&cx.stamp.principal) != Some(Role::Admin)).then_some(cx.stamp.principal.owner())
 }
 

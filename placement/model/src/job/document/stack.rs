@@ -28,6 +28,7 @@ pub(super) fn read_job_keys(
 ) -> Result<(), DocumentError> {
     container.stack = table.get("stack").map(|f| label(&f)).transpose()?;
     table.flag("one_off")?;
+    table.read("builder", &mut container.builder, Field::flag)?;
     let Some(f) = table.get("depends_on") else { return Ok(()) };
     for (job, item) in f.entries("a table such as { db = \"ready\" }", MAX_AFTER)? {
         if !crate::job::name::is_label(job) || job == name {

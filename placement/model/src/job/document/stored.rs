@@ -40,6 +40,11 @@ impl<'a> StoredJob<'a> {
         self.0["one_off"] == true
     }
 
+    /// Whether the job builds the images of its stack.
+    pub fn is_builder(self) -> bool {
+        self.0["builder"] == true
+    }
+
     /// Whether the document has the key `stack`.
     pub fn has_stack(self) -> bool {
         self.0.get("stack").is_some()

@@ -216,6 +216,12 @@ pub static JOB: Keys = Keys {
         )
         .since_level(2),
         key(
+            "builder",
+            Form::Flag,
+            "Set by covey in the job that builds the images of a stack. Its task may create namespaces, and reaches only what is outside the cell. Needs the right `build`.",
+        )
+        .since_level(2),
+        key(
             "one_off",
             Form::Flag,
             "Set by `covey run SERVICE`: the job uses the networks and volumes of its `stack`, but is not part of its releases. Default `false`.",
