@@ -75,7 +75,9 @@ impl DirectHandler for calls::StartBuild {
         let Some(architecture) = architecture else {
             let wanted = self.architecture.escape_debug();
             let message = format!("{} builds only for {ARCHITECTURE}, not for {wanted}", cx.cell.own_name());
-            return Err(Refusal::invalid(message).with_hint("name a node of that architecture with --node").into());
+            return Err(Refusal::invalid(message)
+                .with_hint("name a node of that architecture with --node")
+                .into());
         };
         let job = self.job();
         let document = builder::document(&self.stack.name, cx.ledger().settings.build_image(), architecture);
@@ -84,8 +86,12 @@ impl DirectHandler for calls::StartBuild {
         cx.ledger().authorize_job(&cx.stamp.principal, &cx.key(&job).owner, &*document.job()?)?;
         let mut cx = cx.clone();
         let owner = self.stack.owner;
-        let jobs =
-            NewJobs { documents: vec![&mut document], left_out: &[], owner: owner.as_ref(), keep_images: false };
+        let jobs = NewJobs {
+            documents: vec![&mut document],
+            left_out: &[],
+            owner: owner.as_ref(),
+            keep_images: false,
+        };
         let preparing = Box::pin(jobs.prepare(&mut cx, &builds.uploads.images));
         client.out.during("looking up the build image", MAX_PROGRESS_INTERVAL, preparing).await??;
         let run = calls::RunAll {
@@ -189,7 +195,8 @@ async fn list_result(task: &BuildTask<'_>) -> Result<Vec<ArchiveFile>, Refusal> 
         let mut listing = String::new();
         input.take(MAX_LISTING_BYTES).read_to_string(&mut listing).await.map(|_| listing)
     };
-    let (listed, listing) = tokio::join!(task.run(LIST_FILES, vec![RESULT_DIRECTORY.into()], None, output), reading);
+    let (listed, listing) =
+        tokio::join!(task.run(LIST_FILES, vec![RESULT_DIRECTORY.into()], None, output), reading);
     listed?;
     let files = listing.ok().as_deref().and_then(parse_listing);
     files.ok_or_else(|| task.failed(&format!("{RESULT_DIRECTORY} is not an image that fits into the cache")))

@@ -52,7 +52,7 @@ impl ReadHandler for calls::SummarizeCell {
     }
 }
 
-impl ChangeHandler for calls::SetCell { images: Default::default(),
+impl ChangeHandler for calls::SetCell {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {

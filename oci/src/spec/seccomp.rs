@@ -72,7 +72,9 @@ const CLONE_NEW: [u64; 7] =
     [0x0002_0000, 0x0200_0000, 0x0400_0000, 0x0800_0000, 0x1000_0000, 0x2000_0000, 0x4000_0000];
 
 /// The calls with which a builder sets up a container in a user namespace of its own.
-const NESTING: &str = "clone mount pivot_root sethostname setns umount umount2 unshare";
+const NESTING: &str = "\
+clone fsconfig fsmount fsopen fspick mount mount_setattr move_mount open_tree pivot_root sethostname setns umount
+umount2 unshare";
 
 /// Allowed execution domains: Linux, Linux32, both with the legacy memory layout, and the query of the present one.
 const PERSONALITIES: [u64; 5] = [0, 0x8, 0x20000, 0x20008, 0xffff_ffff];
@@ -233,7 +235,7 @@ mod tests {
         assert!(named(&admin, allow).contains("clone3") && !named(&admin, refuse).contains("clone"));
         let nesting = nesting_profile().unwrap();
         assert!(named(&nesting, allow).contains("unshare") && !named(&nesting, refuse).contains("clone"));
-        assert!(["bpf", "keyctl", "fsopen"].iter().all(|name| named(&nesting, refuse).contains(*name)));
+        assert!(["bpf", "keyctl", "syslog"].iter().all(|name| named(&nesting, refuse).contains(*name)));
         assert!(named(&admin, refuse).contains("reboot"));
     }
 

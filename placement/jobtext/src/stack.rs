@@ -5,7 +5,9 @@ use api::documents::{
     volumes::Volumes,
 };
 use compose::{HeldVolume, Message, Place, Stack};
-use model::job::{Job, PathSegment, document::reject_removed_keys, stack::STACK_LABEL};
+use model::job::{
+    Job, PathSegment, builder::CACHE_VOLUME, document::reject_removed_keys, stack::STACK_LABEL,
+};
 
 use crate::{error::JobFileError, excerpt::Excerpt};
 
@@ -19,7 +21,8 @@ pub fn held_volumes(all: Vec<Volumes>, owner: &str) -> Vec<HeldVolume> {
     let of_first_tasks = held.filter(|item| item.volumes.index == 0);
     let volumes = of_first_tasks.flat_map(|Volumes { volumes, stack, .. }| {
         let job = volumes.job;
-        volumes.names.into_iter().map(move |name| HeldVolume { job: job.clone(), name, stack: stack.clone() })
+        let names = volumes.names.into_iter().filter(|name| name != CACHE_VOLUME);
+        names.map(move |name| HeldVolume { job: job.clone(), name, stack: stack.clone() })
     });
     volumes.collect()
 }

@@ -178,8 +178,15 @@ impl Ledger {
 
     fn restore_cell(&mut self, at: &Context<'_>, cell: &RestoredCell) -> Result<(), Refusal> {
         let Settings { lost_after_ms, node_loss, domains, backups, alerts, .. } = &cell.settings;
-        (self.settings.node_loss, self.settings.domains) = Default::default();
-        self.set(Some(*lost_after_ms), None, *node_loss, domains, cell.settings.log_forwarding.clone())?;
+        (self.settings.node_loss, self.settings.domains, self.settings.images) = Default::default();
+        self.set(
+            Some(*lost_after_ms),
+            None,
+            *node_loss,
+            domains,
+            &cell.settings.images,
+            cell.settings.log_forwarding.clone(),
+        )?;
         if let Some(schedule) = &backups.snapshots {
             self.schedule_snapshots(Some(schedule))?;
         }

@@ -15,8 +15,9 @@ pub const BASE_ARCHIVE: &str = "/cache/base.tar";
 /// Where the node reads the built image, as an OCI layout.
 pub const RESULT_DIRECTORY: &str = "/cache/result";
 
-/// Ends once the client has not touched the file for two minutes.
-const WAIT: &str = "touch /tmp/alive; while find /tmp/alive -mmin -2 | grep -q .; do sleep 2; done";
+/// Ends once the client has not touched the file for two minutes. A job's command spells a dollar as `$$`.
+const WAIT: &str = "mkdir -p /tmp; touch /tmp/alive; \
+    while test $$(($$(date +%s) - $$(stat -c %Y /tmp/alive || echo 0))) -lt 120; do sleep 2; done";
 
 /// Returns the name of a stack's build job.
 pub fn name(stack: &str) -> String {

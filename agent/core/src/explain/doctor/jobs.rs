@@ -19,6 +19,8 @@ fn finding(issue: &JobIssue, node: &str) -> Option<Problem> {
     let nodes = vec![node.to_owned()];
     let (job, problem) = match issue {
         JobIssue::VolumeUse { used_percent: ..ALMOST_FULL_PERCENT, .. } => return None,
+        // A build prunes its own cache.
+        JobIssue::VolumeUse { name, .. } if name == model::job::builder::CACHE_VOLUME => return None,
         JobIssue::VolumeUse { job, index, name, used_percent } => {
             let kind = ProblemKind::VolumeFull;
             let volume = format!("the volume {name} of {job}/{index}");

@@ -62,7 +62,12 @@ impl Uploads {
     }
 
     /// Checks that the client may store an image as `name`, and returns the name under which it is stored.
-    pub(crate) async fn admit(&self, cx: &Context<'_>, name: &str, share: bool) -> Result<Reference, Refusal> {
+    pub(crate) async fn admit(
+        &self,
+        cx: &Context<'_>,
+        name: &str,
+        share: bool,
+    ) -> Result<Reference, Refusal> {
         let images = &self.images.charged_to(namespace(cx));
         let reference = images.name_of_upload(name, namespace(cx), share)?;
         images.check_jobs_using(&cx.stamp.principal, name)?;
@@ -71,7 +76,12 @@ impl Uploads {
     }
 
     /// Collects those of the files that the cell has.
-    pub(crate) async fn begin(&self, cx: &Context<'_>, files: &[ArchiveFile], out: &mut Out) -> Result<Push, Stopped> {
+    pub(crate) async fn begin(
+        &self,
+        cx: &Context<'_>,
+        files: &[ArchiveFile],
+        out: &mut Out,
+    ) -> Result<Push, Stopped> {
         let images = &self.images.charged_to(namespace(cx));
         let turns = self.loads.semaphore(&cx.stamp.principal);
         let beginning = async {

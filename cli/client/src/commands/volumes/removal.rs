@@ -11,7 +11,7 @@ use api::{
         volumes::{Volumes, VolumesRemoved},
     },
 };
-use model::{error::ErrorCode, ids::base_name};
+use model::{error::ErrorCode, ids::base_name, job::builder::CACHE_VOLUME};
 use serde_json::json;
 
 use crate::{
@@ -127,7 +127,12 @@ impl Removal {
             jobs.iter().any(is_job)
                 || stacks.iter().any(|stack| is_owner(stack) && item.stack.as_ref() == Some(&stack.name))
         };
-        let selected: Vec<Volumes> = list(session).await?.into_iter().filter(is_selected).collect();
+        let mut selected: Vec<Volumes> = list(session).await?.into_iter().filter(is_selected).collect();
+        // A build cache on an absent node must not keep the stack's data from being deleted.
+        let is_cache = |item: &Volumes| item.volumes.names.iter().eq([CACHE_VOLUME]);
+        for item in selected.extract_if(.., |item| is_cache(item) && is_out_of_reach(item, true)) {
+            say!("{}", output::volumes_out_of_reach(&item));
+        }
         if let Some(item) = selected.iter().find(|item| is_out_of_reach(item, true)) {
             let hint = "repeat the command when the node is back, or without --volumes";
             return Err(Failure::new(ErrorCode::Unreachable, output::volumes_out_of_reach(item), Some(hint)));

@@ -13,7 +13,7 @@ use compose::Outline;
 use model::{
     error::ErrorCode,
     ids::JobKey,
-    job::{Job, container::Source, document::StoredJob},
+    job::{Job, builder, container::Source, document::StoredJob},
     volume::STAY_VOLUME,
 };
 use serde_json::Value;
@@ -136,7 +136,10 @@ impl Inventory {
         match scope {
             Scope::Job(job) | Scope::Volume { job, .. } => BTreeSet::from([job.clone()]),
             Scope::Stack(name) => {
-                self.members().filter(|(_, stack)| *stack == Some(name)).map(|(job, _)| job.clone()).collect()
+                let jobs =
+                    self.members().filter(|(_, stack)| *stack == Some(name)).map(|(job, _)| job.clone());
+                // The build cache is not part of the stack's data.
+                jobs.filter(|job| *job != builder::name(name)).collect()
             }
         }
     }
