@@ -14,6 +14,7 @@ mod cell;
 mod copies;
 mod declaration;
 mod explain;
+mod following;
 mod images;
 mod jobs;
 mod nodes;
@@ -41,6 +42,7 @@ pub use self::{
         Accept, Declaration, FieldSource, FieldVisitor, Metadata, NamedImages, Rules, Visit, Visitor,
     },
     explain::*,
+    following::*,
     images::*,
     jobs::*,
     nodes::*,
@@ -114,6 +116,7 @@ features! {
     Secrets(SecretsCall),
     Sources(SourcesCall),
     Copies(CopiesCall),
+    Following(FollowingCall),
     Alerts(AlertsCall),
 }
 

@@ -13,6 +13,7 @@ pub mod diff;
 pub mod doctor;
 pub mod domains;
 pub mod endpoint;
+pub mod following;
 pub mod images;
 pub mod job;
 pub mod mirrors;

@@ -16,6 +16,7 @@ mod apply;
 mod cell;
 mod context;
 mod entry_format;
+mod followed;
 mod jobs;
 pub mod level;
 mod new_release;
@@ -52,7 +53,7 @@ use crate::{
     answer::{UNCHANGED, store},
     context::Context,
     level::{TEST_LABEL, TEST_LEVEL},
-    stacks::{CopyStep, ReleaseStep, Stack, StackKey},
+    stacks::{CopyStep, Following, ReleaseStep, Stack, StackKey},
 };
 
 pub use crate::{
@@ -258,6 +259,9 @@ pub struct Ledger {
     /// The releases of each stack.
     #[serde(default, with = "pairs", skip_serializing_if = "SharedMap::is_empty")]
     pub stacks: SharedMap<StackKey, Arc<Stack>>,
+    /// The stacks that follow a git branch. Such a stack may have no jobs and no releases yet.
+    #[serde(default, with = "pairs", skip_serializing_if = "SharedMap::is_empty")]
+    pub followed: SharedMap<StackKey, Arc<Following>>,
     #[serde(skip)]
     pub index: JobIndex,
     /// A bounded list of each principal's recent requests and their responses, oldest first.
@@ -309,6 +313,7 @@ impl Default for Ledger {
             network: CellNetwork::default(),
             jobs: SharedMap::new(),
             stacks: SharedMap::default(),
+            followed: SharedMap::default(),
             index: JobIndex::default(),
             requests: BTreeMap::new(),
             unknown_fields: UnknownFields::new(),

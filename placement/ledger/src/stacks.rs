@@ -7,6 +7,7 @@
 mod begin;
 mod copies;
 mod edits;
+mod following;
 mod progress;
 mod restore;
 mod wording;
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     copies::name_in_copy,
+    following::{FOLLOWER_SUFFIX, follower_of},
     progress::{ReleaseStep, dependencies},
     restore::StackPiece,
 };
@@ -33,6 +35,10 @@ use crate::{
     JobRecord, Ledger, SecretKey, StoredDocument, UnknownFields, UpdateState, jobs::share::RECORD_BYTES,
 };
 pub use crate::{
+    followed::{
+        Attempt, FailedCommit, Followed, Following, MAX_FOLLOW_ITEMS, MAX_GIT_NAME, MAX_LISTED_BRANCHES,
+        MAX_REPORT_TEXT, Previews, Report, Tried, Trouble,
+    },
     jobs::update::Failure,
     new_release::{Edit, NewRelease, NewSecret, NodeFolder, ReleaseKind, Source},
     stack_copy::{COPY_LEASE_MS, CopyState, CopyStep, NewCopy, StackCopy},
