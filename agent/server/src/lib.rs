@@ -5,7 +5,7 @@
 //!
 //! 1. [`listeners`] accept connections, and [`dispatch`] passes each call to its handler. Only this layer sees the
 //!    whole [`Server`].
-//! 2. Each feature implements the handlers of its calls: `jobs`, `stacks`, `copies`, `tasks`, `nodes`, `cell`, `access`, `observe`,
+//! 2. Each feature implements the handlers of its calls: `jobs`, `stacks`, `copies`, `following`, `tasks`, `nodes`, `cell`, `access`, `observe`,
 //!    `explain`, `alerts`, `builds` and `storage`. A handler receives the request's context, which has
 //!    the handles of [`Common`], and the one component that it names as its `State`.
 //! 3. [`request`] has what all features share, including authorization and the handler traits.
@@ -20,6 +20,7 @@ mod cell;
 mod copies;
 pub mod dispatch;
 pub mod explain;
+mod following;
 pub mod https;
 mod jobs;
 pub mod listeners;

@@ -21,6 +21,7 @@ use model::{
 };
 
 use crate::{
+    following,
     jobs::sources::words::reword_statuses,
     request::{
         context::Context,
@@ -50,7 +51,17 @@ impl ReadHandler for calls::ShowStack {
                 }
             }
             Box::new(move |seen, coverage| {
-                let stack = readable_stack(&seen.ledger, &reader, &key)?;
+                let git = following::shown(&seen.ledger, &key);
+                let stack = match readable_stack(&seen.ledger, &reader, &key) {
+                    Err(why)
+                        if why.code == ErrorCode::NotFound && git.following.is_some() && number.is_none() =>
+                    {
+                        let document =
+                            StackDetails { name: key.name, owner: key.owner, git, ..StackDetails::default() };
+                        return Ok(Single { coverage, document });
+                    }
+                    stack => stack?,
+                };
                 let release = number.map_or(stack.latest(), |number| stack.release(number));
                 let release = release.ok_or_else(|| no_release(seen, &key))?;
                 let has_returned =
@@ -62,6 +73,7 @@ impl ReadHandler for calls::ShowStack {
                     last_done: stack.last_done().map(|done| done.number),
                     name: key.name,
                     owner: key.owner,
+                    git,
                     jobs,
                     waiting,
                 };

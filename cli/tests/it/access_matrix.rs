@@ -74,6 +74,10 @@ const CALLS: &str = r#"
 {"copies": {"begin_copy": {"stack": {"owner": "ann", "name": "copy"}, "from": {"owner": "ann", "name": "none"}}}}
 {"copies": {"renew_copy": {"stack": {"owner": "ann", "name": "none"}}}}
 {"copies": {"remove_copy": {"stack": {"owner": "ann", "name": "none"}}}}
+{"following": {"follow_stack": {"stack": {"owner": "ann", "name": "none"}, "source": {"url": "ext::none"}, "credential": "s3cretAA"}}}
+{"following": {"unfollow_stack": {"stack": {"owner": "ann", "name": "none"}}}}
+{"following": {"show_following": {"stack": {"owner": "ann", "name": "none"}}}}
+{"following": {"report_following": {"stack": {"owner": "ann", "name": "none"}, "report": {"unreachable": {"text": "no"}}}}}
 {"alerts": {"list_alerts": {}}}
 {"observe": {"show_metrics": {JOB, "index": 0}}}
 {"observe": {"show_traffic": {JOB}}}
@@ -337,13 +341,13 @@ const ENTER_DIRECTLY: &str =
 const ENTER_BY_COMMAND: &str =
     "RunAll Stop Restart Scale UnpinCount DeleteJob Trigger ControlUpdate SetSecret RemoveSecret
     ForgetVolumes StartEmpty RenameVolumes Start StartAll SetMirrorTarget PromoteCopy ChangeStack RollBackStack
-    BeginCopy RenewCopy RemoveCopy";
+    BeginCopy RenewCopy RemoveCopy FollowStack UnfollowStack";
 /// Calls that are no way into a job. An image name is private to its user, and a job keeps the digest that it was
 /// submitted with. `CopyStack` enters its original through `BeginCopy`, and `StartBuild` its job through `RunAll`.
 const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
-    ShowStack ListReleases ShowSource ListVariables CopyStack StartBuild
+    ShowStack ListReleases ShowSource ListVariables CopyStack StartBuild ShowFollowing ReportFollowing
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
     ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains
     ShowPropagation ShowTraffic ReadAccessLog ShowMirror ListTokens CreateApiToken RemoveToken";

@@ -234,6 +234,24 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         }),
         Call::from(calls::RenewCopy { stack: name(), keep: true }),
         Call::from(calls::RemoveCopy { stack: name() }),
+        Call::from(calls::FollowStack {
+            stack: name(),
+            source: ledger::stacks::Followed {
+                url: "git@host:a".into(),
+                every_ms: 1000,
+                ..Default::default()
+            },
+            domain: Some("example.org".into()),
+            grants: vec!["ports:8080".into()],
+            credential: Some(Secret("a2V5".into())),
+            public_key: Some("ssh-ed25519 AAAA".into()),
+        }),
+        Call::from(calls::UnfollowStack { stack: name() }),
+        Call::from(calls::ShowFollowing { stack: name() }),
+        Call::from(calls::ReportFollowing {
+            stack: name(),
+            report: ledger::stacks::Report::Listed { host_key: None, branches: vec!["feature/a".into()] },
+        }),
         Call::from(calls::ListAlerts {}),
         Call::from(calls::ShowMetrics { job: name(), index: 0, select: Some("up".into()) }),
         Call::from(calls::ShowTraffic { job: name() }),

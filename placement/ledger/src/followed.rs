@@ -116,6 +116,8 @@ pub enum Report {
         branches: Vec<String>,
     },
     /// The repository could not be listed, or lacks the branch.
-    Unreachable { text: String },
+    Unreachable {
+        text: String,
+    },
     Tried(Tried),
 }

@@ -53,7 +53,7 @@ use crate::{
     answer::{UNCHANGED, store},
     context::Context,
     level::{TEST_LABEL, TEST_LEVEL},
-    stacks::{CopyStep, Following, ReleaseStep, Stack, StackKey},
+    stacks::{CopyStep, FollowStep, Following, ReleaseStep, Stack, StackKey},
 };
 
 pub use crate::{
@@ -520,6 +520,11 @@ pub enum Command {
         stack: StackKey,
         step: CopyStep,
     },
+    /// Changes what a stack follows, or records a report of its follower.
+    Follow {
+        stack: StackKey,
+        step: FollowStep,
+    },
     /// The placer starts scheduled runs, or fails batch jobs.
     StepTimed {
         steps: Vec<TimedStep>,
@@ -648,6 +653,7 @@ impl Command {
             Command::Label { labels, .. } if labels.contains_key(TEST_LABEL) => TEST_LEVEL,
             Command::Clock(_)
             | Command::Copy { .. }
+            | Command::Follow { .. }
             | Command::Rotation(RotationStep::Dismiss)
             | Command::StepRelease { .. }
             | Command::StepUpdate { step: UpdateStep::Ready, .. } => level::LEVEL_2_1,
@@ -670,7 +676,8 @@ impl Command {
             }
             Command::Submit(new) => level_of_jobs(new.jobs.iter()),
             Command::Backup(BackupStep::Restore(part)) => {
-                let of_stacks = if part.stacks.is_empty() { level::first() } else { level::LEVEL_2_1 };
+                let has_stacks = !part.stacks.is_empty() || !part.followed.is_empty();
+                let of_stacks = if has_stacks { level::LEVEL_2_1 } else { level::first() };
                 level_of_jobs(part.jobs.iter().map(|job| &job.submission)).max(of_stacks)
             }
             _ => level::first(),
@@ -680,7 +687,8 @@ impl Command {
     /// Returns the right that a user needs for this command. A command that is not listed here is reserved for admins.
     pub(crate) fn right(&self) -> Right<'_> {
         match self {
-            Command::Submit(_) => Right::SubmitJobs,
+            Command::Submit(_) | Command::Follow { step: FollowStep::Begin(_), .. } => Right::SubmitJobs,
+            Command::Follow { stack, step: FollowStep::End } => Right::EndJob(stack),
             Command::ApiToken { token, .. } => Right::CreateToken(token),
             Command::RemoveToken { hash } => Right::RemoveToken(hash),
             Command::Copy { stack, step: CopyStep::Begin(_) | CopyStep::Renew { .. } | CopyStep::End } => {
@@ -717,8 +725,7 @@ impl Command {
             Command::Scale { job, .. } | Command::Unpin { job, .. } | Command::Restart { job, .. } => {
                 Vec::from([job])
             }
-            Command::Submit(new) => new.jobs.iter().map(|new| &new.job).collect(),
-            _ => Vec::new(),
+            _ => self.documents().into_iter().map(|(job, _)| job).collect(),
         }
     }
 
@@ -731,6 +738,9 @@ impl Command {
             }
             Command::Submit(new) => {
                 new.release.iter().flat_map(|release| &release.secrets).map(|new| &new.sealed).collect()
+            }
+            Command::Follow { step: FollowStep::Begin(new), .. } => {
+                new.credential.iter().map(|it| &it.sealed).collect()
             }
             Command::Domain(_, DomainStep::Issued(certificate)) => [&certificate.key].into(),
             Command::Backup(BackupStep::Store(Some(store))) => [&store.sealed].into(),
@@ -745,6 +755,9 @@ impl Command {
     pub fn documents(&self) -> Vec<(&JobKey, &Value)> {
         match self {
             Command::Submit(new) => new.documents(),
+            Command::Follow { step: FollowStep::Begin(new), .. } => {
+                vec![(&new.follower.job, &new.follower.document)]
+            }
             _ => Vec::new(),
         }
     }
@@ -802,13 +815,14 @@ impl Ledger {
             }
             Command::StepRelease { stack, release, step } => Ok(self.step_release(at, stack, *release, step)),
             Command::Copy { stack, step } => self.step_copy(at, stack, step),
+            Command::Follow { stack, step } => self.step_following(at, stack, step),
             Command::Resize { jobs } => Ok(self.resize(jobs)),
             Command::StepTimed { .. } if self.freeze.is_some() => Ok(UNCHANGED),
             Command::StepTimed { steps } => Ok(self.step_timed(at, steps)),
             Command::Trigger { job, time } => self.trigger(at, job, time),
             Command::Stop { job, index } => self.stop(at, job, *index),
             Command::Prune { job } => self.prune_job(at, job),
-            Command::Delete { job } => self.delete(job),
+            Command::Delete { job } => self.check_not_follower(job).and_then(|()| self.delete(job)),
             Command::Restart { job, index } => self.restart(at, job, *index),
             Command::Scale { job, count, expect } => self.scale(at, job, *count, expect),
             Command::Unpin { job, expect } => self.unpin(at, job, expect),

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     copies::name_in_copy,
-    following::{FOLLOWER_SUFFIX, follower_of},
+    following::{FOLLOWER_SUFFIX, FollowStep, NewFollowing, credential_of, follower_of},
     progress::{ReleaseStep, dependencies},
     restore::StackPiece,
 };
@@ -418,6 +418,7 @@ impl Ledger {
             });
             if stack.is_cleared
                 || keeps_copy
+                || stack.copy.is_some() && self.followed.contains_key(key)
                 || known_jobs.any(|job| self.jobs.contains_key(&job))
                 || self.members(key).next().is_some()
             {

@@ -117,6 +117,9 @@ pub enum ProblemKind {
     BackupPause,
     BackupStore,
 
+    /// A followed repository has not been checked for a while.
+    Following,
+
     // The cell as a whole.
     Brake,
     Freeze,

@@ -593,6 +593,28 @@ fn mirrors() {
 }
 
 #[test]
+fn entries_about_following() {
+    use ledger::stacks::{Attempt, FollowStep, Report, Tried};
+
+    use crate::state::stacks::{following::begin, stack_key};
+    let tried = |outcome| FollowStep::Report(Report::Tried(Tried { commit: "abc".into(), outcome }));
+    let mut first = begin(true);
+    if let FollowStep::Begin(new) = &mut first {
+        new.following.source.url = "git@host:a".into();
+    }
+    let steps = [
+        first,
+        FollowStep::Report(Report::Listed { host_key: Some("key".into()), branches: Vec::new() }),
+        FollowStep::Report(Report::Unreachable { text: "no".into() }),
+        tried(Attempt::Running),
+        tried(Attempt::Released { kept_changes: vec!["web: count".into()] }),
+        tried(Attempt::Failed { text: "no".into() }),
+        FollowStep::End,
+    ];
+    frozen("follow_entries", &steps.map(|step| Command::Follow { stack: stack_key(), step }));
+}
+
+#[test]
 fn entries_about_copies_of_stacks() {
     use ledger::stacks::{CopyStep, NewCopy};
 

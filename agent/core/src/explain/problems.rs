@@ -4,6 +4,7 @@
 //! the checks in `doctor`.
 
 mod findings;
+mod following;
 mod jobs;
 mod nodes;
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use agent_member::audit::{Audit, Report};
 use api::{
     access::{Action, Audited},
+    calls,
     documents::change::ReleaseName,
     observe::audit::Outcome,
 };
@@ -62,6 +63,10 @@ impl<'a> PendingEntry<'a> {
         if let Some(ReleaseName { stack, number }) = release {
             // The release comes first, because a long list of jobs is truncated.
             self.report.arguments.insert_str(0, &format!("stack={stack} release={number} "));
+        }
+        // A follower reports after every check, which would flood the log.
+        if result.is_ok() && self.report.verb == calls::ReportFollowing::VERB.name() {
+            self.audited = Audited::IfDenied;
         }
         match result {
             Ok(()) => self.report.outcome = Outcome::Done,

@@ -9,8 +9,13 @@ use crate::support::{FULL, Site};
 /// Streams of bytes in both directions; and a key must not make or end other keys, or change which authority a node trusts. Only
 /// the machine's service manager announces a shutdown. An invitation needs a command that waits on the new machine.
 /// A copy of a stack needs a command that deploys to it, and a build one that drives it.
+/// The client makes the deploy key for following, and `ShowStack` includes what a stack follows.
 /// The last four are steps of commands: of `volume rm`, of `volume move`, of `drain`, and of `snapshot save` with a key.
-const WITHOUT_ROUTE: [&str; 25] = [
+const WITHOUT_ROUTE: [&str; 29] = [
+    "FollowStack",
+    "UnfollowStack",
+    "ShowFollowing",
+    "ReportFollowing",
     "CopyStack",
     "BeginCopy",
     "RenewCopy",

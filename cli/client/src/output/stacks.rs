@@ -10,7 +10,7 @@ use api::documents::{
 use ledger::stacks::ReleaseState;
 
 use super::{
-    ListOptions, full_name,
+    ListOptions, followed, full_name,
     jobs::list::jobs,
     joined, list_of, notes, optional, printable,
     table::{RowStyle, Table, paragraph},
@@ -62,6 +62,11 @@ pub(crate) fn outcome(release: &ReleaseItem) -> String {
 
 pub(crate) fn details(stack: &Single<StackDetails>, now: SystemTime) -> String {
     let StackDetails { release, waiting, .. } = &stack.document;
+    let following = followed::describe(&stack.document.git, now);
+    if release.release == 0 && !following.is_empty() {
+        let name = full_name(&stack.document.owner, &stack.document.name, None);
+        return format!("{name} has no release yet\n{following}{}", notes(&stack.coverage));
+    }
     let mut lines = outcome(release);
     let by = release.by.as_ref().map(|by| format!(" by {}", text(by))).unwrap_or_default();
     lines += &format!("created {}{by}\n", age(&release.time, now));
@@ -77,6 +82,7 @@ pub(crate) fn details(stack: &Single<StackDetails>, now: SystemTime) -> String {
     for (job, why) in waiting {
         lines += &paragraph(&format!("waiting for {}: {}", text(job), text(why)));
     }
+    lines += &following;
     let mut members = stack.document.jobs.clone();
     for job in &mut members {
         // The failure of this release is explained above.

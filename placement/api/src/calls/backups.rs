@@ -242,9 +242,9 @@ impl Bounded for Box<RestorePart> {
     fn check(&self, _: &str, (): ()) -> Checked {
         // Only admins can send this. The ledger validates the names, and the request size limit bounds the
         // rest.
-        let RestorePart { cell: _, stop, jobs, stacks } = &**self;
+        let RestorePart { cell: _, stop, jobs, stacks, followed } = &**self;
         items("jobs", stop.len().max(jobs.len()), MAX_JOBS)?;
-        items("stacks", stacks.len(), MAX_JOBS)?;
+        items("stacks", stacks.len().max(followed.len()), MAX_JOBS)?;
         jobs.iter().try_for_each(|job| job_document(&job.submission.document))
     }
 }

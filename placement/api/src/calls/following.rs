@@ -7,7 +7,7 @@ use ledger::stacks::{
 
 use super::{
     declaration::calls,
-    route::{Change, Direct, Read},
+    route::{Change, Read},
 };
 use crate::{
     JobName, Secret,
@@ -68,14 +68,16 @@ calls! {
         action: |call, action| action.on_owned(&call.stack),
     }
 
-    /// Records what the follower of a stack has seen or done. Nobody else may make this call.
+    /// Records what the follower of a stack has seen or done. Nobody else may make this call, and the audit log
+    /// records only the reports that fail.
     pub struct ReportFollowing {
         stack: JobName,
         report: Report,
     } -> FollowingChanged {
-        route: Direct,
-        verb: Verb::new("stack follow (report)", Need::Change, Audited::IfDenied),
+        route: Change,
+        verb: Verb::new("stack follow (report)", Need::Change, Audited::AtEnd),
         action: |call, action| action.on_owned(&call.stack),
+        uses_sealed_values: true,
     }
 }
 

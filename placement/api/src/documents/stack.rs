@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     List, OpenEnum,
+    following::FollowingShown,
     job::{JobState, JobSummary},
 };
 
@@ -78,7 +79,10 @@ impl StackSummary {
 pub struct StackDetails {
     pub name: String,
     pub owner: String,
-    /// The release that was asked for, or else the latest one.
+    /// What the stack follows, and its previews.
+    #[serde(skip_serializing_if = "model::is_default")]
+    pub git: FollowingShown,
+    /// The release that was asked for, or else the latest one. Its number is 0 if a followed stack has none yet.
     pub release: ReleaseItem,
     /// The newest release that is done, to which a failed release returns.
     pub last_done: Option<u64>,

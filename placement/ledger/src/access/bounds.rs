@@ -73,7 +73,7 @@ impl Ledger {
     pub fn share_of(&self, owner: &str) -> Share {
         let share = self.index().owner(owner).share(self.roster.len());
         let releases: u64 = self.stacks_of(owner).map(|(_, stack)| stack.bytes()).sum();
-        Share { ledger_bytes: share.ledger_bytes + releases, ..share }
+        Share { ledger_bytes: share.ledger_bytes + releases + self.followed_bytes(owner), ..share }
     }
 
     /// Refuses a share that has grown beyond its bounds.

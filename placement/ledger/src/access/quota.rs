@@ -199,6 +199,7 @@ impl Ledger {
         let records: Vec<_> = jobs.iter().map(|job| (*job, self.jobs.get(*job).cloned())).collect();
         let jobs_before = self.jobs.clone();
         let stacks_before = self.stacks.clone();
+        let followed_before = self.followed.clone();
         let secrets_before = self.secrets.clone();
         let answer = change(self)?;
         for (job, before, _) in self.jobs.clone().changes_since(&jobs_before) {
@@ -213,6 +214,7 @@ impl Ledger {
             if let Err(refusal) = checked {
                 self.jobs = jobs_before;
                 self.stacks = stacks_before;
+                self.followed = followed_before;
                 self.secrets = secrets_before;
                 return Err(refusal);
             }

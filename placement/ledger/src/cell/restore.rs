@@ -27,7 +27,7 @@ use crate::{
     addons::backups::{BackupStore, SnapshotSchedule},
     answer::CHANGED,
     context::Context,
-    stacks::StackPiece,
+    stacks::{Following, StackKey, StackPiece},
     wording::excerpt,
 };
 
@@ -43,6 +43,7 @@ pub struct RestorePart {
     pub stop: Vec<JobKey>,
     pub jobs: Vec<RestoredJob>,
     pub stacks: Vec<StackPiece>,
+    pub followed: Vec<(StackKey, Following)>,
 }
 
 /// Everything that a restore sets apart from jobs. Users and owners who are not listed are left unchanged.
@@ -112,6 +113,7 @@ impl Ledger {
         let reissued_names = self.reissued_names;
         let teams = self.teams;
         let stacks = self.stacks;
+        let followed = self.followed;
         for record in jobs.values_mut().map(Arc::make_mut) {
             let nodes = &mut record.nodes.list;
             nodes.iter_mut().for_each(|(node, _)| *node = numbers.get(node).copied().unwrap_or_default());
@@ -138,6 +140,7 @@ impl Ledger {
         Ledger {
             jobs,
             stacks,
+            followed,
             principals,
             removed_users,
             teams,
@@ -169,7 +172,11 @@ impl Ledger {
         }
         new.choose_ports(part.jobs.iter().map(|job| &job.submission.job));
         part.stacks.iter().for_each(|piece| new.restore_stack(at, piece));
-        if part.stacks.is_empty() && new.has_releases() {
+        for (stack, saved) in &part.followed {
+            let following = Following { reported_ms: at.ms, trouble: None, ..saved.clone() };
+            new.followed.insert(stack.clone(), Arc::new(following));
+        }
+        if part.stacks.is_empty() && part.followed.is_empty() && new.has_releases() {
             new.adopt_stacks(at.ms);
         }
         *self = new;

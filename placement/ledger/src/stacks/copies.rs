@@ -100,6 +100,7 @@ impl Ledger {
         };
         if self.stacks.get(stack).is_some_and(|known| !known.is_cleared)
             || self.jobs_of(&stack.owner).any(|(_, record)| is_own(record))
+            || self.followed.contains_key(stack)
         {
             return Err(taken(format!("the stack {stack}")));
         }
@@ -283,6 +284,7 @@ impl Ledger {
         for job in &jobs {
             self.jobs.remove(job);
         }
+        self.end_following(stack);
         let copy = Some(StackCopy { state: CopyState::Removing, ..copy });
         self.stacks.insert(stack.clone(), Arc::new(Stack { copy, ..Stack::default() }));
         Ok(CHANGED)

@@ -1,6 +1,7 @@
 //! The releases of stacks. The tests propose the placer's steps themselves, so no task runs.
 
 mod copies;
+pub(crate) mod following;
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -23,7 +23,7 @@ use placement::{
     why::{Outgrown, exact_amount},
 };
 
-use super::{FailedRun, Found};
+use super::{FailedRun, Found, following};
 use crate::{
     event::RunId,
     explain::{
@@ -100,7 +100,14 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, ledger: &Ledger, now: Now
         release,
         job.backup_refused(ledger),
     ];
-    all.into_iter().chain(job.mirror_problems()).flatten().collect()
+    let of_follower = following::of_follower(ledger, job.key, now.wall_ms).into_iter().map(|problem| {
+        let mut found = job.problem(problem.kind, problem.cause);
+        found.problem.since_ms = problem.since_ms;
+        found.problem.fixes = problem.fixes;
+        found.problem.private_to = problem.private_to;
+        found
+    });
+    all.into_iter().chain(job.mirror_problems()).flatten().chain(of_follower).collect()
 }
 
 /// Returns a task's most informative obstacle. An issue with the job itself comes first, then a shortage,

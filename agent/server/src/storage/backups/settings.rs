@@ -72,6 +72,7 @@ impl ChangeHandler for calls::RestoreSnapshot {
         let what = match part.cell {
             Some(_) => "settings, quotas and rights".into(),
             None if !part.stacks.is_empty() => "the releases of stacks".into(),
+            None if !part.followed.is_empty() => "what stacks follow".into(),
             None => format!("{} jobs submitted, {} stopped", part.jobs.len(), part.stop.len()),
         };
         let event =

@@ -15,7 +15,7 @@ use super::{RestorePart, RestoredCell, RestoredJob, RestoredUser};
 use crate::{
     BackupStep, Command, Expect, JobRecord, Ledger, Submission, VolumeCopy,
     jobs::submit_all::after,
-    stacks::{StackKey, StackPiece},
+    stacks::{Following, StackKey, StackPiece, follower_of},
 };
 
 /// A part must fit in one request, which limits its number of jobs, their JSON size and their size in memory.
@@ -97,6 +97,9 @@ impl RestorePlan {
         for stacks in split(stack_pieces(saved, present), |piece| memory_bytes(&json!(piece))) {
             plan.parts.push(RestorePart { stacks, ..RestorePart::default() });
         }
+        for followed in split(followed(saved, present), |item| memory_bytes(&json!(item))) {
+            plan.parts.push(RestorePart { followed, ..RestorePart::default() });
+        }
         let mut tried = present.clone();
         for part in &plan.parts {
             let command = Command::Backup(BackupStep::Restore(Box::new(part.clone())));
@@ -169,6 +172,24 @@ fn stack_pieces(saved: &Ledger, present: &Ledger) -> Vec<StackPiece> {
     let keys: BTreeSet<StackKey> = live.filter_map(|(job, _)| saved.stack_of(job)).collect();
     let different = keys.iter().filter(|&key| saved.stacks.get(key) != present.stacks.get(key));
     different.flat_map(|key| saved.stacks.get(key).cloned().unwrap_or_default().pieces(key)).collect()
+}
+
+/// Returns what the stacks follow whose followers are restored. A stack with the same settings keeps its present record, so that
+/// the restored release holds until the next commit.
+fn followed(saved: &Ledger, present: &Ledger) -> Vec<(StackKey, Following)> {
+    let mut restored = Vec::new();
+    for (stack, following) in &saved.followed {
+        let is_same = present.following(stack).is_some_and(|now| {
+            now.source == following.source && now.rights == following.rights && now.secret == following.secret
+        });
+        // A copy without jobs is not restored, so its follower would deploy a stack that is not confined.
+        let is_lost_copy =
+            saved.stack_copy(stack).is_some() && saved.members(stack).all(|(_, job)| job.is_ended());
+        if present.has_releases() && is_live(saved, &follower_of(stack)) && !is_same && !is_lost_copy {
+            restored.push((stack.clone(), Following::clone(following)));
+        }
+    }
+    restored
 }
 
 fn job_memory_bytes(job: &RestoredJob) -> usize {

@@ -45,6 +45,9 @@ pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
         resolved.stacks.clear();
         resolved.narrow("has ended", Item::has_ended)?;
     }
+    for stack in &resolved.stacks {
+        check_not_followed(stack, session).await?;
+    }
     if !args.force {
         spare_active_jobs(&mut resolved, &args, &jobs)?;
     }
@@ -83,6 +86,17 @@ pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
     }
     let has_waited = resolved.items.iter().all(|item| is_stopped_first(item, &args));
     outcomes.finish(Goal::Gone, if has_waited { WaitOptions::default() } else { args.wait }).await
+}
+
+/// The next commit would bring a followed stack back.
+async fn check_not_followed(stack: &JobName, session: &Session) -> Result<(), Failure> {
+    let shown = session.try_read(calls::ShowFollowing { stack: stack.clone() }).await;
+    if shown.is_none_or(|shown| shown.document.following.is_none()) {
+        return Ok(());
+    }
+    let message = format!("{stack} follows a git branch, so the next commit would deploy it again");
+    let hint = format!("first run `covey stack unfollow {stack}`; to remove a preview, delete its branch");
+    Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)))
 }
 
 fn is_stopped_first(item: &Item, args: &Rm) -> bool {
