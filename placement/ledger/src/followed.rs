@@ -69,6 +69,7 @@ pub struct Following {
 /// Why a repository cannot be listed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "RepositoryTrouble")]
 pub struct Trouble {
     pub since_ms: u64,
     pub text: String,
@@ -76,6 +77,7 @@ pub struct Trouble {
 
 /// A commit, and what has become of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "TriedCommit")]
 pub struct Tried {
     /// The commit's hash.
     pub commit: String,
@@ -85,6 +87,7 @@ pub struct Tried {
 /// How far the release of a commit has come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "CommitAttempt")]
 pub enum Attempt {
     Running,
     Released {
@@ -108,6 +111,7 @@ pub struct FailedCommit {
 /// What a follower tells the cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "FollowerReport")]
 pub enum Report {
     /// The repository was listed successfully.
     Listed {

@@ -57,7 +57,7 @@ pub(super) fn begin_command(
     Command::Follow { stack: stack.clone(), step: FollowStep::Begin(Box::new(new)) }
 }
 
-/// Lets a preview follow its branch, with the image of its original's follower. Does nothing if it already has these settings.
+/// Lets a preview follow its branch, with the image of its original's follower. This replaces any earlier follower.
 /// The cell acts for itself, so the caller must have narrowed the rights. Runs on the placer.
 pub(super) async fn start_following(
     cx: &Context<'_>,
@@ -65,12 +65,6 @@ pub(super) async fn start_following(
     following: Following,
 ) -> Result<(), Refusal> {
     let ledger = cx.ledger();
-    let is_current = ledger.following(stack).is_some_and(|now| {
-        now.source == following.source && now.rights == following.rights && now.secret == following.secret
-    });
-    if is_current {
-        return Ok(());
-    }
     let original = ledger.stack_copy(stack).map(|copy| stack.sibling(&copy.original));
     let parent = original.and_then(|original| ledger.jobs.get(&follower_of(&original)));
     let parent =
