@@ -23,6 +23,7 @@ pub mod network;
 pub mod node;
 pub mod obstacle;
 pub mod preemption;
+pub mod preview;
 pub mod problem;
 mod problem_kind;
 pub mod resources;
