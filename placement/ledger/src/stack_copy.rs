@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{job::network::Destination, volume::VolumeKey};
+use model::{job::network::Destination, preview::Preview, volume::VolumeKey};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,9 @@ pub const COPY_LEASE_MS: u64 = 60_000;
 pub struct StackCopy {
     /// The name of the stack that was copied. It has the same owner.
     pub original: String,
+    /// Set if the copy runs a branch of the original's repository. It then has none of the original's data or secrets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<Preview>,
     /// What the copy may reach besides its own jobs.
     pub allow: Vec<Destination>,
     pub state: CopyState,
@@ -48,6 +51,8 @@ pub enum CopyState {
 pub enum CopyStep {
     /// Records a temporary copy, and gives it the original's secrets.
     Begin(NewCopy),
+    /// Creates and removes previews of the stack, which is their original, after a listing with these branches.
+    Previews { branches: Vec<String> },
     /// Extends the lease, or with `keep` makes the copy permanent.
     Renew { keep: bool },
     /// Begins the removal.

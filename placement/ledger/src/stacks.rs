@@ -8,6 +8,7 @@ mod begin;
 mod copies;
 mod edits;
 mod following;
+mod previews;
 mod progress;
 mod restore;
 mod wording;
@@ -412,9 +413,13 @@ impl Ledger {
         for (key, stack) in &self.stacks.clone() {
             let latest = stack.latest().into_iter().flat_map(|release| release.jobs.keys());
             let mut known_jobs = latest.map(|name| key.sibling(name));
-            // A copy must stay confined until its first release, and only the placer ends its removal.
+            // A copy must stay confined until its first release, and only the placer ends its removal. A preview stays
+            // as long as its branch.
             let keeps_copy = stack.copy.as_ref().is_some_and(|copy| {
-                copy.state != CopyState::Permanent || !copy.has_had_jobs || self.has_jobs_of(key, copy)
+                copy.preview.is_some()
+                    || copy.state != CopyState::Permanent
+                    || !copy.has_had_jobs
+                    || self.has_jobs_of(key, copy)
             });
             if stack.is_cleared
                 || keeps_copy

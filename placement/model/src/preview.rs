@@ -4,6 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::util::text::hex;
+
 /// How many previews a stack can have.
 pub const MAX_PREVIEWS: usize = 10;
 /// Separates `NAME` and `LABEL` in the further hosts of a preview. No label contains it.
@@ -37,6 +39,11 @@ pub fn variables_stack(stack: &str) -> String {
     format!("{stack}-{VARIABLES_LABEL}")
 }
 
+/// Whether a secret belongs to the preview `stack`, which may read no others.
+pub fn is_own_secret(stack: &str, secret: &str) -> bool {
+    secret.strip_prefix(stack).is_some_and(|rest| rest.starts_with('.'))
+}
+
 /// Whether a branch matches a pattern, in which `*` stands for any characters, including `/`.
 pub fn matches(pattern: &str, branch: &str) -> bool {
     let Some((first, others)) = pattern.split_once('*') else { return pattern == branch };
@@ -61,11 +68,11 @@ impl Labels {
         let room = MAX_STACK_NAME.saturating_sub(stack.len() + 1).min(MAX_LABEL);
         let words = branch.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
         let text = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
-        let is_plain =
-            text == branch.replace('/', "-") && (1..=room).contains(&text.len()) && text != VARIABLES_LABEL;
+        let is_reserved = text.starts_with("covey") || text.ends_with(VARIABLES_LABEL);
+        let is_plain = text == branch.replace('/', "-") && (1..=room).contains(&text.len()) && !is_reserved;
         let hashed = room.checked_sub(HASH_DIGITS + 1).map(|kept| {
             let start = text[..kept.min(text.len())].trim_end_matches('-');
-            let hash = crate::ids::hex(&Sha256::digest(branch)[..HASH_DIGITS / 2]);
+            let hash = hex(&Sha256::digest(branch)[..HASH_DIGITS / 2]);
             format!("{start}-{hash}").trim_start_matches('-').to_owned()
         });
         Labels { plain: is_plain.then_some(text), hashed }

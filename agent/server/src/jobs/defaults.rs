@@ -8,7 +8,7 @@ use api::JobDocument;
 use ledger::Ledger;
 use model::{
     ids::{JobKey, Principal},
-    job::document::StoredJob,
+    job::{confine::preview::move_routes, document::StoredJob},
     obstacle::format_amount,
     resources::MEMORY,
 };
@@ -23,6 +23,20 @@ pub(super) fn confine_copies(ledger: &Ledger, owner: &str, documents: &mut [JobD
             |document: &JobDocument| StoredJob::new(document.json()).stack() == Some(key.name.as_str());
         let own = documents.iter().filter(|document| is_own(document));
         let names: BTreeSet<String> = own.map(|it| StoredJob::new(it.json()).name().to_owned()).collect();
+        if let Some(preview) = ledger.preview(key) {
+            // A job that is submitted again has its routes, or has lost them for a reason.
+            let is_new =
+                |document: &JobDocument| is_own(document) && document.json().get("copy_of").is_none();
+            let mut new: Vec<_> =
+                documents.iter().filter(|it| is_new(it)).map(|it| it.json().clone()).collect();
+            let mut others = ledger.members(key).filter(|(job, _)| !names.contains(&job.name));
+            let is_served = others.any(|(_, record)| record.document.get("domain").is_some())
+                || documents.iter().any(|it| is_own(it) && it.json().get("domain").is_some());
+            move_routes(&mut new, preview, !is_served);
+            for (document, json) in documents.iter_mut().filter(|it| is_new(it)).zip(new) {
+                *document = json.into();
+            }
+        }
         for document in documents.iter_mut().filter(|document| is_own(document)) {
             let mut json = document.json().clone();
             let left_out = ledger.confine_job(owner, &mut json, &names);

@@ -127,7 +127,9 @@ impl ReadHandler for calls::ListVariables {
         let principal = cx.stamp.principal.clone();
         let identity = cx.identity.clone();
         let query = Query::from_ledger(move |seen, _| {
-            check_access(&seen.ledger, &principal, &key)?;
+            if !seen.ledger.is_preview_with_variables(&principal, &key) {
+                check_access(&seen.ledger, &principal, &key)?;
+            }
             let history = History::open(&identity, &seen.ledger, &key)?;
             let stack = seen.ledger.stacks.get(&key).cloned().unwrap_or_default();
             let release = match self.release {

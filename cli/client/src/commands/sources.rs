@@ -9,7 +9,7 @@ use api::{
         sources::{StackSource, StackVariables},
     },
 };
-use model::error::ErrorCode;
+use model::{error::ErrorCode, preview::variables_stack};
 
 use super::{
     jobs::run::{follow_release, print_notes, report},
@@ -28,6 +28,7 @@ use crate::{
 pub(crate) async fn env(verb: Env, session: &Session) -> Result<(), Failure> {
     match verb {
         Env::Ls { of, show_values } => {
+            let is_for_previews = of.previews;
             let call = calls::ListVariables {
                 stack: stack_of(of, session).await?,
                 release: None,
@@ -36,7 +37,7 @@ pub(crate) async fn env(verb: Env, session: &Session) -> Result<(), Failure> {
             let stack = call.stack.clone();
             let response = session.ask(call).await?;
             let list: StackVariables = document::read(&response)?;
-            if list.items.is_empty() {
+            if list.items.is_empty() && !is_for_previews {
                 // Fails if the stack does not exist.
                 session.ask(calls::ListReleases { stack }).await?;
             }
@@ -70,7 +71,7 @@ async fn stack_of(of: OfStack, session: &Session) -> Result<JobName, Failure> {
     let owner = named_owner.or(of.owner).or_else(remembered_owner);
     let stack = JobName { owner, name: named_or_default(of.stack)?.name };
     check_owner(&stack, &session.read(calls::ShowSource { stack: stack.clone() }).await?)?;
-    Ok(stack)
+    Ok(if of.previews { JobName { name: variables_stack(&stack.name), ..stack } } else { stack })
 }
 
 async fn release(
@@ -80,11 +81,15 @@ async fn release(
     session: &Session,
 ) -> Result<(), Failure> {
     let EnvChange { of, message, waiting } = change;
+    let is_for_previews = of.previews;
     let stack = stack_of(of, session).await?;
     let owner = stack.owner.clone();
     let call = calls::ChangeStack { stack, set, remove, files: BTreeMap::new(), read: None, message };
     let response = session.ask(call).await?;
-    let done: SubmittedAll = document::read(&response)?;
+    let mut done: SubmittedAll = document::read(&response)?;
+    if is_for_previews && done.release.is_none() {
+        done.notes = vec!["the change is stored, and each preview gets it with its next commit".into()];
+    }
     print_notes(&done.notes);
     for job in &done.jobs {
         session.out.print_unless_json(&printable(&report(&job.name, job)))?;

@@ -170,7 +170,12 @@ impl Ledger {
         let mut others = self.routes();
         others.retain(|other| other.job.owner == key.owner && !self.is_in_stack(&other.job, stack));
         for route in job.domain.iter().filter(|route| !current.domain.contains(route)) {
-            if let Some(other) = others.iter().find(|other| other.overlaps_domain(&route.name)) {
+            // A preview is confined to its own hosts, which usually lie below the original's domain.
+            let is_of_preview =
+                |other: &JobKey| self.preview(&key.sibling(stack)).is_some() || self.is_in_preview(other);
+            let mut overlapping = others.iter().filter(|other| other.overlaps_domain(&route.name));
+            if let Some(other) = overlapping.find(|it| it.route.name == route.name || !is_of_preview(&it.job))
+            {
                 return Some(other.route.name.clone());
             }
         }

@@ -10,7 +10,7 @@ use model::{
     ids::{JobKey, base_name},
     job::{
         builder,
-        confine::{Confinement, LeftOut, confine},
+        confine::{Confinement, LeftOut, confine, preview::confine_preview},
         document::StoredJob,
         name::is_label,
     },
@@ -136,7 +136,7 @@ impl Ledger {
         Ok(())
     }
 
-    fn secrets_of_stack(&self, stack: &StackKey) -> Vec<SecretKey> {
+    pub(super) fn secrets_of_stack(&self, stack: &StackKey) -> Vec<SecretKey> {
         let keys = self.secrets.of(&stack.owner).map(|(key, _)| key);
         keys.filter(|key| secret_of(&stack.name, &key.name).is_some()).collect()
     }
@@ -153,7 +153,11 @@ impl Ledger {
         let Some(copy) = self.stack_copy(&stack) else { return Vec::new() };
         let jobs: BTreeSet<String> = copy.jobs.union(submitted).cloned().collect();
         let allow = copy.allow.as_slice();
-        confine(document, &Confinement { stack: &stack.name, original: &copy.original, allow, jobs: &jobs })
+        let confinement = Confinement { stack: &stack.name, original: &copy.original, allow, jobs: &jobs };
+        match &copy.preview {
+            Some(preview) => confine_preview(document, &confinement, preview),
+            None => confine(document, &confinement),
+        }
     }
 
     /// Checks that the submitted jobs of copies are confined, and claims their names. The caller must undo that after an error.
@@ -177,6 +181,7 @@ impl Ledger {
             copy.has_had_jobs |= !is_builder;
         }
         for (job, document) in documents.into_iter().filter(|(job, _)| self.copy_with_job(job).is_some()) {
+            self.check_preview_secrets(job, document)?;
             let mut confined = document.clone();
             self.confine_job(&job.owner, &mut confined, &BTreeSet::new());
             if confined != *document {
@@ -215,6 +220,7 @@ impl Ledger {
                 let secrets = self.secrets.clone();
                 self.begin_copy(at, stack, new).inspect_err(|_| self.secrets = secrets)
             }
+            CopyStep::Previews { branches } => Ok(Answer::done(self.update_previews(stack, branches))),
             CopyStep::Renew { keep } => {
                 let copy = self.open_copy(stack)?;
                 copy.state = match *keep || copy.state == CopyState::Permanent {
@@ -263,6 +269,7 @@ impl Ledger {
         let volumes = self.volumes_to_copy(&original).into_iter();
         let copy = StackCopy {
             original: original.name.clone(),
+            preview: None,
             allow: new.allow.clone(),
             state: CopyState::Temporary { until_ms: at.ms.saturating_add(COPY_LEASE_MS) },
             jobs,
@@ -277,7 +284,7 @@ impl Ledger {
     }
 
     /// Deletes the jobs and the releases of a copy. The placer then stops its tasks, whose uids it no longer knows.
-    fn end_copy(&mut self, stack: &StackKey) -> Result<Answer, Refusal> {
+    pub(super) fn end_copy(&mut self, stack: &StackKey) -> Result<Answer, Refusal> {
         let copy = self.stack_copy(stack).cloned().ok_or_else(|| no_copy(stack))?;
         let own = self.jobs_of(&stack.owner).filter(|(job, _)| copy.has_job(job));
         let jobs: Vec<JobKey> = own.map(|(job, _)| job.clone()).collect();

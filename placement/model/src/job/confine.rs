@@ -1,5 +1,7 @@
 //! Makes the jobs of a copy of a stack harmless (docs/copies.md).
 
+pub mod preview;
+
 use std::collections::BTreeSet;
 
 use derive_more::Display;

@@ -47,6 +47,9 @@ pub(crate) struct OfStack {
     /// Name of the stack [default: the stack of compose.yaml]
     #[arg(long, value_name = "NAME", value_parser = parse_job)]
     pub(crate) stack: Option<JobName>,
+    /// Use the variables of the stack's previews, which get none of the stack's own
+    #[arg(long)]
+    pub(crate) previews: bool,
     /// Owner of the stack, such as a team [default: you]
     #[arg(long, value_name = "OWNER", value_parser = parse_user_name)]
     pub(crate) owner: Option<String>,
