@@ -631,6 +631,7 @@ fn entries_about_copies_of_stacks() {
         CopyStep::End,
         CopyStep::Expire,
         CopyStep::Forget,
+        CopyStep::Previews { branches: vec!["feature/a".into()] },
     ];
     frozen("copy_entries", &steps.map(|step| Command::Copy { stack: stack_key(), step }));
 }

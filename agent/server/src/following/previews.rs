@@ -1,7 +1,7 @@
 //! Creates and removes the previews of a stack, and gives each a follower of its own (docs/following.md).
 
 use ledger::{
-    Command,
+    Command, Ledger,
     stacks::{CopyStep, Followed, Following, StackKey},
 };
 use model::error::Refusal;
@@ -21,18 +21,22 @@ pub(super) async fn reconcile(
         propose_as_cell(cx, Command::Copy { stack: stack.clone(), step }).await?;
         cx.cell.catch_up().await;
     }
-    let ledger = cx.ledger();
-    let Some(original) = ledger.following(stack) else { return Ok(()) };
+    let outdated = outdated_followers(&cx.ledger(), stack);
+    for (key, wanted) in outdated {
+        start_following(cx, &key, wanted).await?;
+    }
+    Ok(())
+}
+
+/// Returns the previews that have no follower, or one with earlier settings, and what each must follow.
+fn outdated_followers(ledger: &Ledger, stack: &StackKey) -> Vec<(StackKey, Following)> {
+    let Some(original) = ledger.following(stack) else { return Vec::new() };
     let outdated = ledger.previews_of(stack).filter_map(|(key, preview)| {
         let wanted = following_of(original, &preview.branch);
         let is_current = ledger.following(key).is_some_and(|known| has_settings(known, &wanted));
         (!is_current).then(|| (key.clone(), wanted))
     });
-    let outdated: Vec<(StackKey, Following)> = outdated.collect();
-    for (key, wanted) in outdated {
-        start_following(cx, &key, wanted).await?;
-    }
-    Ok(())
+    outdated.collect()
 }
 
 /// Returns what the preview of a branch follows. It gets none of the further rights that the original was granted.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ledger::{
     Command, Entry, Submission, VolumeChange, VolumeCopy, VolumeStep, VolumeUpdate,
-    stacks::{COPY_LEASE_MS, CopyState, CopyStep, NewCopy},
+    stacks::{COPY_LEASE_MS, CopyState, CopyStep, Followed, Following, NewCopy, Previews},
 };
 use model::{
     error::Refusal,
@@ -154,4 +154,58 @@ fn a_step_that_has_succeeded_in_the_original_runs_only_once_it_changes() {
         submit_confined(&mut shop, step("try-migrate", image)).unwrap();
         assert_eq!(shop.record("try-migrate").is_finished(), is_done, "{image}");
     }
+}
+
+/// Lets `shop` have previews of all branches, and applies a listing.
+fn list(shop: &mut Shop, branches: &[&str]) {
+    let previews = Some(Previews { pattern: "*".into(), domain: "example.org".into() });
+    let following =
+        Following { source: Followed { previews, ..Followed::default() }, ..Following::default() };
+    shop.0.ledger.followed.insert(key("shop"), following.into());
+    let branches = branches.iter().map(ToString::to_string).collect();
+    place(shop, 0, Command::Copy { stack: key("shop"), step: CopyStep::Previews { branches } });
+}
+
+fn preview_of(shop: &Shop, branch: &str) -> Option<String> {
+    let original = key("shop");
+    let found = shop.ledger().previews_of(&original).find(|(_, preview)| preview.branch == branch);
+    found.map(|(stack, _)| stack.name.clone())
+}
+
+#[test]
+fn a_preview_takes_a_free_name_and_lives_as_long_as_its_branch() {
+    let mut shop = shop();
+    list(&mut shop, &["a/b", "web"]);
+    list(&mut shop, &["a-b", "a/b", "web"]);
+    assert_eq!(preview_of(&shop, "a/b").unwrap(), "shop-a-b");
+    assert!(preview_of(&shop, "a-b").unwrap().starts_with("shop-a-b-"));
+    assert!(preview_of(&shop, "web").unwrap().starts_with("shop-web-"));
+    assert!(shop.ledger().secrets.get(&key("shop-a-b.pw")).is_none());
+
+    list(&mut shop, &["a-b", "web"]);
+    assert_eq!(shop.ledger().stack_copy(&key("shop-a-b")).unwrap().state, CopyState::Removing);
+    assert!(!shop.ledger().would_change_previews(&key("shop"), &["a-b".into(), "web".into()]));
+}
+
+#[test]
+fn a_branch_beyond_the_bound_waits_and_displaces_no_preview() {
+    let mut shop = shop();
+    let branches = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k"];
+    list(&mut shop, &branches[1..]);
+    list(&mut shop, &branches);
+    assert_eq!(shop.ledger().following(&key("shop")).unwrap().without_preview, ["a"]);
+    list(&mut shop, &branches[..10]);
+    assert_eq!(preview_of(&shop, "a").unwrap(), "shop-a");
+}
+
+#[test]
+fn a_preview_reads_no_secret_of_production() {
+    let mut shop = shop();
+    list(&mut shop, &["a"]);
+    let mut job = plain("shop-a-web", "code:1");
+    job.document["stack"] = json!("shop-a");
+    job.document["task"]["secrets"] = json!(["shop.pw"]);
+    shop.ledger().confine_job("ann", &mut job.document, &BTreeSet::new());
+    let refusal = shop.apply(Command::submit_all(vec![job])).unwrap_err();
+    assert!(refusal.message.contains("may not read the secret shop.pw"), "{refusal:?}");
 }
