@@ -127,9 +127,7 @@ impl ReadHandler for calls::ListVariables {
         let principal = cx.stamp.principal.clone();
         let identity = cx.identity.clone();
         let query = Query::from_ledger(move |seen, _| {
-            if !seen.ledger.is_preview_with_variables(&principal, &key) {
-                check_access(&seen.ledger, &principal, &key)?;
-            }
+            check_access(&seen.ledger, &principal, &key)?;
             let history = History::open(&identity, &seen.ledger, &key)?;
             let stack = seen.ledger.stacks.get(&key).cloned().unwrap_or_default();
             let release = match self.release {
@@ -140,7 +138,14 @@ impl ReadHandler for calls::ListVariables {
             let listed = |(name, StackVariable { value, origin, by }): (String, StackVariable)| {
                 ListedVariable { name, value: self.show_env.then_some(value), origin, by }
             };
-            let items = history.in_effect(set).into_iter().map(listed).collect();
+            let mut variables = history.in_effect(set);
+            // Each release of a preview thereby gets the variables for previews as they are now.
+            if let Some(shared) = seen.ledger.variables_for_preview(&key) {
+                let shared = History::open(&identity, &seen.ledger, &shared)?;
+                variables.retain(|_, variable| variable.origin != VariableOrigin::Set);
+                variables.extend(shared.in_effect(shared.set_of(None)));
+            }
+            let items = variables.into_iter().map(listed).collect();
             Ok(StackVariables { items, replaced: history.replaced_in(set) })
         });
         // This also gives the placer more time before other nodes respond, which may lack the key.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use model::{
     error::Refusal,
-    ids::{JobKey, Principal},
+    ids::JobKey,
     job::Job,
     preview::{self, Labels, MAX_PREVIEWS, Preview},
 };
@@ -47,13 +47,6 @@ impl Ledger {
         let copy = self.stack_copy(stack).filter(|copy| copy.preview.is_some())?;
         let key = stack.sibling(&preview::variables_stack(&copy.original));
         (!self.stacks.contains_key(&key) && self.following(&key).is_none()).then_some(key)
-    }
-
-    /// Whether the principal is limited to a preview, whose variables are stored under the name `stack`.
-    pub fn is_preview_with_variables(&self, principal: &Principal, stack: &StackKey) -> bool {
-        let own = self.stack_limit(principal).map(|name| stack.sibling(name));
-        principal.owner() == stack.owner
-            && own.and_then(|own| self.variables_for_preview(&own)).as_ref() == Some(stack)
     }
 
     /// Whether a listing with these branches changes anything about the previews of a stack.
