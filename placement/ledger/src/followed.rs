@@ -60,6 +60,9 @@ pub struct Following {
     pub checked_ms: Option<u64>,
     /// Set while the repository cannot be listed.
     pub trouble: Option<Trouble>,
+    /// The first matching branches that wait for a preview.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub without_preview: Vec<String>,
     /// The last commit that the follower has begun to release.
     pub tried: Option<Tried>,
     /// The last commit that has failed, unless a later one was released.

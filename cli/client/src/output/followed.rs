@@ -39,6 +39,13 @@ pub(super) fn describe(shown: &FollowingShown, now: SystemTime) -> String {
             text(&previews.domain)
         ));
     }
+    if !following.without_preview.is_empty() {
+        lines += &paragraph(&format!(
+            "no preview yet for {}: a stack has at most {} previews, and each needs a free name",
+            joined(&following.without_preview, ", "),
+            model::preview::MAX_PREVIEWS
+        ));
+    }
     for preview in &shown.previews {
         let state = preview.following.as_ref().map_or("-".to_owned(), last_commit);
         let stack = text(&preview.stack);

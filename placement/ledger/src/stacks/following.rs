@@ -130,6 +130,9 @@ impl Ledger {
         stack: &StackKey,
         new: &NewFollowing,
     ) -> Result<Answer, Refusal> {
+        if self.stack_copy(stack).is_some_and(|copy| copy.state == super::CopyState::Removing) {
+            return Err(Refusal::conflict(format!("the copy {stack} is being removed"), "try again later"));
+        }
         let follower = follower_of(stack);
         if self.jobs.get(&follower).is_some_and(|job| !job.stored().has_identity()) {
             let message = format!("the follower of {stack} needs the name of the job {follower}");
