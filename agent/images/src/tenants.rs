@@ -157,7 +157,7 @@ impl Images {
     /// also needs the rights of its owner's jobs that use the name (PROTOCOL no-escalation).
     pub fn check_jobs_using(&self, client: &Principal, text: &str) -> Result<(), Refusal> {
         let ledger = self.inner.cell.state();
-        if !client.is_api_token() {
+        if !ledger.acts_as_token(client) {
             return Ok(());
         }
         let owner = client.owner();

@@ -66,7 +66,8 @@ pub(crate) async fn check_within_budget(cx: &Context<'_>, rules: Vec<Rule>) -> R
         return Ok(());
     }
     let owner = owner_of(&cx.stamp, None)?;
-    let is_tenant = cx.stamp.principal.is_api_token() || cx.ledger().node_ceilings(&owner).is_some();
+    let is_tenant =
+        cx.ledger().acts_as_token(&cx.stamp.principal) || cx.ledger().node_ceilings(&owner).is_some();
     let checked = compute(&COMPILING, Payer { owner: &owner, is_tenant }, move |budget| {
         rules.chunks(1).try_for_each(|rule| {
             let hint = "simplify their regular expressions, or submit fewer rules at once";

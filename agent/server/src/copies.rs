@@ -60,7 +60,7 @@ pub(crate) struct Copies {
 
 /// Checks that a principal may read the original's volumes and secrets, and that the names of the copy are free.
 fn check(ledger: &Ledger, by: &Principal, stack: &StackKey, original: &StackKey) -> Result<(), Refusal> {
-    if !ledger.may_change(by, &original.owner) {
+    if !ledger.acts_for(by, &original.owner) {
         let who = by.name();
         let hint = format!("an admin can grant it: covey user grant {who} jobs:{}", original.owner);
         return Err(Refusal::denied(
@@ -96,8 +96,13 @@ impl DirectHandler for calls::CopyStack {
         let stack = cx.key(&self.stack);
         let original = cx.key(&self.from);
         cx.cell.catch_up().await;
+        // The steps are authorized again when they are proposed, but no data may be touched before.
+        let allow = parse_destinations(&self.allow)?;
+        let new = NewCopy { original: original.name.clone(), allow, variables: None, steps_until_ms: None };
+        for step in [CopyStep::Begin(new), CopyStep::Renew { keep: !self.is_temporary }] {
+            cx.ledger().authorize_rehearsal(by, &stack, &step)?;
+        }
         check(&cx.ledger(), by, &stack, &original)?;
-        parse_destinations(&self.allow)?;
         if self.at_current_release {
             release::check_can_copy(&cx.ledger(), &original)?;
         }

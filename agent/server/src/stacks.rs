@@ -135,7 +135,7 @@ async fn reword_failure(cx: &Context<'_>, key: &StackKey, release: &mut ReleaseI
 
 /// The access check has covered the stack's owner, but not the limit of an API token (PROTOCOL stack-limit).
 fn readable_stack<'a>(ledger: &'a Ledger, reader: &Principal, key: &StackKey) -> Result<&'a Stack, Refusal> {
-    if ledger.stack_limit(reader).is_some_and(|limit| limit != key.name) {
+    if !ledger.is_stack_within_limit(reader, &key.name) {
         return Err(ledger.outside_limit(reader, format!("the stack {key}")));
     }
     match ledger.stacks.get(key).filter(|stack| !stack.releases.is_empty()) {

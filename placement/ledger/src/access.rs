@@ -10,6 +10,7 @@ pub(crate) mod measured;
 pub(crate) mod owner_ids;
 pub(crate) mod principals;
 pub(crate) mod quota;
+mod rehearsals;
 pub(crate) mod rights;
 mod stack_limit;
 pub(crate) mod teams;
@@ -35,7 +36,7 @@ use std::collections::BTreeSet;
 use model::{
     ceilings::{Ceilings, NodeCeilings},
     error::{ErrorCode, Refusal},
-    ids::{JobKey, NodeId, Principal, fingerprint},
+    ids::{JobKey, NodeId, Principal, STACK_LIMIT, fingerprint},
     job::{
         Band, Template,
         container::Container,
@@ -49,7 +50,8 @@ use serde_json::Value;
 use self::{
     api_tokens::revoked,
     entering::{links, rights_inside},
-    grants::{covered, is_right, known_rights},
+    grants::{BAND, covered, is_right, known_rights, reaches_other_owners},
+    stack_limit::FOLLOWER_SUFFIX,
 };
 use crate::{
     Answer, Command, JobRecord, Ledger, ROOT, Role, VolumeRecord,
@@ -201,10 +203,15 @@ impl Ledger {
         (fingerprint(&listed) == principal.task()?.rights).then_some(listed)
     }
 
-    /// A task has a right while its job lists it and its owner has it.
+    /// A task has a right while its job lists it and its owner has it. A limited task has its owner's bands, as a
+    /// token does.
     pub(crate) fn task_has_right(&self, principal: &Principal, right: &str) -> bool {
-        self.has_right(&Principal(principal.owner().into()), right)
-            && self.listed_rights(principal).is_some_and(|listed| covered(&listed, right))
+        let Some(listed) = self.listed_rights(principal) else { return false };
+        let is_given = match self.is_limited_task(principal) {
+            true => right.starts_with(BAND) || (covered(&listed, right) && !reaches_other_owners(right)),
+            false => covered(&listed, right),
+        };
+        is_given && self.has_right(&Principal(principal.owner().into()), right)
     }
 
     /// The rights of a user, a task or an API token beyond those of the role.
@@ -215,8 +222,7 @@ impl Ledger {
         let Some(mut listed) = self.listed_rights(principal) else {
             return self.principals.get(principal).map(|record| record.grants.clone()).unwrap_or_default();
         };
-        let owner = Principal(principal.owner().into());
-        listed.retain(|right| self.has_right(&owner, right));
+        listed.retain(|right| !right.starts_with(STACK_LIMIT) && self.task_has_right(principal, right));
         listed
     }
 
@@ -241,8 +247,7 @@ impl Ledger {
     pub fn task_lacks(&self, principal: &Principal, what: &str, rights: &[String]) -> Refusal {
         let who = principal.name();
         let names = rights.join(" ");
-        let hint =
-            format!("its job must list them in `identity`, and `{}` must have them", principal.owner());
+        let hint = task_hint(principal, rights);
         Refusal::denied(format_args!("the task {who} lacks rights that {what} needs: {names}"), &hint)
     }
 
@@ -254,7 +259,8 @@ impl Ledger {
         name: &str,
         listed: &BTreeSet<String>,
     ) -> Result<(), Refusal> {
-        if let Some(bad) = listed.iter().find(|right| !is_right(right)) {
+        self.check_listed_limit(name, listed)?;
+        if let Some(bad) = listed.iter().find(|right| !is_right(right) && !right.starts_with(STACK_LIMIT)) {
             let message =
                 format_args!("`{}` in the identity of the job {name} is not a right", bad.escape_debug());
             return Err(Refusal::invalid(message).with_hint(&format!("rights are {}", known_rights())));
@@ -290,7 +296,22 @@ impl Ledger {
     }
 
     fn missing_rights(&self, principal: &Principal, rights: impl IntoIterator<Item = String>) -> Vec<String> {
-        rights.into_iter().filter(|right| !self.has_right(principal, right)).collect()
+        let mut needed = Vec::new();
+        for right in rights {
+            match right.starts_with(STACK_LIMIT) {
+                true => needed.extend(self.rights_behind_limit(principal)),
+                false => needed.push(right),
+            }
+        }
+        needed.retain(|right| !self.has_right(principal, right));
+        needed
+    }
+
+    /// `stack:NAME` needs no grant. But it gives the owner's bands, which other tasks have only if they list them.
+    fn rights_behind_limit(&self, principal: &Principal) -> Vec<String> {
+        let owner = Principal(principal.owner().into());
+        let bands = Band::ALL.iter().filter(|band| band.is_prod()).map(|band| format!("{BAND}{band}"));
+        bands.filter(|right| principal.is_task() && self.has_right(&owner, right)).collect()
     }
 
     fn require(
@@ -315,6 +336,18 @@ impl Ledger {
         let rights = rights.join(" ");
         Refusal::denied(format_args!("`{who}` lacks rights that {what} needs: {rights}"), &hint)
     }
+}
+
+/// Says how a task can get the `rights` that it lacks.
+fn task_hint(task: &Principal, rights: &[String]) -> String {
+    let owner = task.owner();
+    if task.task().is_some_and(|task| task.job.name.ends_with(FOLLOWER_SUFFIX)) {
+        let rights = rights.join(" --grant ");
+        return format!(
+            "`{owner}` must have them, and pass them on: covey stack follow URL --grant {rights}"
+        );
+    }
+    format!("its job must list them in `identity`, and `{owner}` must have them")
 }
 
 // Removes users, teams, logins and tokens.

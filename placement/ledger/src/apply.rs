@@ -82,7 +82,17 @@ impl Ledger {
             return Err(Refusal::invalid("the cell does not exist yet"));
         };
         let node = entry.request.as_ref().and_then(|stamp| stamp.node);
-        let at = Context { index, cell: cell.generation, ms: entry.at_ms, by, node, part: 0, parsed };
+        let is_limited_task = entry.request.as_ref().is_some_and(|it| self.is_limited_task(&it.principal));
+        let at = Context {
+            index,
+            cell: cell.generation,
+            ms: entry.at_ms,
+            by,
+            is_limited_task,
+            node,
+            part: 0,
+            parsed,
+        };
         for (job, _) in entry.command.documents() {
             self.check_room_for_team(&job.owner)?;
         }

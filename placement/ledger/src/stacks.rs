@@ -27,7 +27,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    copies::name_in_copy,
+    copies::{name_in_copy, rehearsal_prefix},
     following::{FOLLOWER_SUFFIX, FollowStep, NewFollowing, credential_of, follower_of},
     progress::{ReleaseStep, dependencies},
     restore::StackPiece,

@@ -257,7 +257,10 @@ impl Principal {
 
 // The principal of a task with an identity, written `OWNER/JOB/INDEX#UID#RIGHTS`. No user can have such a
 // name, so code that is unaware of tasks treats it as an unknown user and never as the owner
-// (PROTOCOL task-principal).
+// (PROTOCOL task-principal). A task that is limited to a stack has `#STACK` at the end.
+
+/// Begins the entry of an `identity` that limits its tasks to one stack (PROTOCOL stack-limit).
+pub const STACK_LIMIT: &str = "stack:";
 
 /// The parsed parts of a task's principal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -266,6 +269,8 @@ pub struct TaskPrincipal<'a> {
     pub uid: Uid,
     /// The [`fingerprint`] of the rights that the task was started with.
     pub rights: &'a str,
+    /// The stack to which the task was limited when it started.
+    pub stack: Option<&'a str>,
 }
 
 /// Returns the first 64 bits of the SHA-256 hash of `rights`, in hex. The rights must be sorted.
@@ -284,7 +289,10 @@ impl Principal {
 
     /// The principal of a task whose `identity` lists these rights. They must be sorted.
     pub fn of_task<'a>(job: &JobKey, task: TaskKey, rights: impl IntoIterator<Item = &'a String>) -> Self {
-        Principal(format!("{job}/{}#{}#{}", task.index, task.uid, fingerprint(rights)))
+        let rights: Vec<&String> = rights.into_iter().collect();
+        let stack = rights.iter().find_map(|right| right.strip_prefix(STACK_LIMIT));
+        let limit = stack.map(|stack| format!("#{stack}")).unwrap_or_default();
+        Principal(format!("{job}/{}#{}#{}{limit}", task.index, task.uid, fingerprint(rights)))
     }
 
     /// Whether the principal is a task rather than a user.
@@ -315,11 +323,12 @@ impl Principal {
     pub fn task(&self) -> Option<TaskPrincipal<'_>> {
         let (owner, rest) = self.0.split_once('/')?;
         let (name, rest) = rest.split_once('/')?;
-        let (uid, rights) = rest.split_once('#')?.1.split_once('#')?;
+        let mut parts = rest.split('#').skip(1);
         Some(TaskPrincipal {
             job: JobKey { owner: owner.into(), name: name.into() },
-            uid: uid.parse().ok()?,
-            rights,
+            uid: parts.next()?.parse().ok()?,
+            rights: parts.next()?,
+            stack: parts.next(),
         })
     }
 }

@@ -77,14 +77,32 @@ pub async fn find(
         (Supply::Backup(backup.id.clone()), backup)
     };
     let time_ms = clock::parse_rfc3339(&found.time).ok_or_else(unexpected)?;
+    if !live {
+        check_backup_of_stack(&backups.cell.state(), by, &source, time_ms)?;
+    }
     Ok(Offer { source, supply, names: found.names, bytes: found.bytes, time_ms })
+}
+
+/// Backups do not record their stack, so one that is older than its job may be from another stack's job of that name
+/// (PROTOCOL stack-limit).
+fn check_backup_of_stack(
+    ledger: &Ledger,
+    by: &Principal,
+    source: &VolumeKey,
+    time_ms: u64,
+) -> Result<(), Refusal> {
+    let oldest = ledger.jobs.get(&source.job).and_then(|record| record.versions.first());
+    if ledger.stack_limit(by).is_none() || oldest.is_some_and(|version| version.at_ms <= time_ms) {
+        return Ok(());
+    }
+    Err(ledger.outside_limit(by, format!("a backup of {source} that is older than its job's versions")))
 }
 
 /// Whoever copies the data of a task can read it, so they need the same rights as for entering the task.
 fn check_rights(ledger: &Ledger, by: &Principal, source: &VolumeKey) -> Result<(), Refusal> {
     let owner = source.job.owner.as_str();
     let is_foreign_token = by.is_api_token() && by.owner() != owner;
-    if is_foreign_token || !ledger.may_change(by, owner) {
+    if is_foreign_token || !ledger.acts_for(by, owner) {
         let who = by.name();
         let hint =
             format!("that needs the right jobs:{owner}, which an admin can give with `covey user grant`");

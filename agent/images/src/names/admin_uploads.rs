@@ -24,10 +24,10 @@ pub(super) fn stored_name(reference: &Reference) -> Result<Reference, Refusal> {
     prefixed_name(ADMIN_PREFIX, reference)
 }
 
-/// Whether `reader` is an admin's API token, and the upload's short `name` belongs to the token's stack, if it has one.
+/// Whether `reader` acts as an admin's API token, and the upload's short `name` belongs to its stack, if it has one.
 pub(crate) fn is_for_token(ledger: &Ledger, reader: &Principal, name: &str) -> bool {
     ledger.role(&Principal(reader.owner().into())) == Some(Role::Admin)
-        && reader.is_api_token()
+        && ledger.acts_as_token(reader)
         && ledger.check_stack_image(reader, name).is_ok()
 }
 

@@ -147,7 +147,7 @@ impl Question {
         let has_time = time_limit();
         let jobs = self.submissions(&mut cell, documents, owner.as_ref())?;
         // A user with read-only access may still compare the jobs with a file. A token may compare only what it may submit.
-        let may_submit = self.stamp.principal.is_api_token()
+        let may_submit = cell.ledger.acts_as_token(&self.stamp.principal)
             || jobs.iter().any(|new| cell.ledger.may_change(&self.stamp.principal, &new.job.owner));
         if may_submit {
             let command = self.submit(&cell, jobs.clone())?;

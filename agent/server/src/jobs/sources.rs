@@ -45,12 +45,10 @@ fn check_access(ledger: &Ledger, principal: &Principal, stack: &StackKey) -> Res
         let hint = format!("an admin can grant it: covey user grant {who} jobs:{}", stack.owner);
         return Err(Refusal::denied(format!("`{who}` may not change the jobs of `{}`", stack.owner), &hint));
     }
-    match ledger.stack_limit(principal) {
-        Some(limit) if limit != stack.name => {
-            Err(ledger.outside_limit(principal, format!("the stack {stack}")))
-        }
-        _ => Ok(()),
+    if ledger.is_stack_within_limit(principal, &stack.name) {
+        return Ok(());
     }
+    Err(ledger.outside_limit(principal, format!("the stack {stack}")))
 }
 
 /// Like [`check_access`], for a change. The cell must also record releases.

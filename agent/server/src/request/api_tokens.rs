@@ -1,4 +1,4 @@
-//! Which verbs an API token may use (PROTOCOL api-token, stack-limit).
+//! Which verbs an API token, or a task that is limited to a stack, may use (PROTOCOL api-token, stack-limit).
 
 use api::{
     access::{Action, Audited, Need, Verb},
@@ -8,7 +8,10 @@ use ledger::Ledger;
 use model::{error::Refusal, ids::Principal};
 
 /// The verbs that name no single job. The ledger checks their jobs and secrets against the token's stack.
-const CHECKED_BY_LEDGER: [Verb; 6] = [
+const CHECKED_BY_LEDGER: &[Verb] = &[
+    calls::CopyStack::VERB,
+    calls::RenewCopy::VERB,
+    calls::RemoveCopy::VERB,
     calls::RunAll::VERB,
     calls::DiffJobs::VERB,
     calls::ShowStack::VERB,
@@ -25,7 +28,7 @@ const CHECKED_BY_HANDLER: [Verb; 4] = [
     calls::RollBackStack::VERB,
 ];
 
-/// Checks an action of an API token that the ledger knows.
+/// Checks an action of an API token or a limited task that the ledger knows.
 pub(super) fn check_rights(ledger: &Ledger, token: &Principal, action: &Action) -> Result<(), Refusal> {
     let verb = action.verb;
     let has_stack = ledger.stack_limit(token).is_some();

@@ -165,6 +165,9 @@ fn check_task(ledger: &Ledger, principal: &Principal, action: &Action) -> Result
     if ledger.role(principal).is_none() {
         return Err(ledger.unknown_principal(principal));
     }
+    if ledger.acts_as_token(principal) {
+        return api_tokens::check_rights(ledger, principal, action);
+    }
     if action.verb.is_for_tasks() {
         return Ok(());
     }
@@ -180,11 +183,11 @@ pub(crate) fn check_rights(ledger: &Ledger, principal: &Principal, action: &Acti
     let Some(role) = ledger.role(principal) else {
         return Err(ledger.unknown_principal(principal));
     };
+    if ledger.acts_as_token(principal) {
+        return api_tokens::check_rights(ledger, principal, action);
+    }
     if principal.is_task() {
         check_task(ledger, principal, action)?;
-    }
-    if principal.is_api_token() {
-        return api_tokens::check_rights(ledger, principal, action);
     }
     let of_task = || {
         let what = format!("`covey {}` for the jobs of `{owner}`", action.verb.command());

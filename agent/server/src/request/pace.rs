@@ -21,10 +21,10 @@ const BURST_MS: u64 = 10_000;
 /// A request is refused if it would wait longer, because its client would time out.
 const MAX_DELAY_MS: u64 = 8_000;
 
-/// Returns whether the principal is a tenant or a task of a tenant. An API token counts as a tenant even if its
-/// owner is an admin (PROTOCOL api-token).
+/// Returns whether the principal is a tenant or a task of a tenant. An API token or a limited task counts
+/// as a tenant even if its owner is an admin (PROTOCOL api-token).
 pub(crate) fn is_tenant(ledger: &Ledger, principal: &Principal) -> bool {
-    principal.is_api_token()
+    ledger.acts_as_token(principal)
         || (principal.owner() != ROOT && ledger.node_ceilings(principal.owner()).is_some())
 }
 

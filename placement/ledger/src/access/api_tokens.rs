@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::grants::{too_many_rights, unknown_right, unknown_user};
 use super::{
-    grants::{ADMIN_JOBS, BAND, JOBS, MAX_RIGHTS, READ_JOBS, covered, is_right},
+    grants::{BAND, MAX_RIGHTS, covered, is_right, reaches_other_owners},
     principals::{MAX_TOKENS, NewToken},
 };
 use crate::{Answer, Ledger, Role, TokenRecord, context::Context, level::LEVEL_2_1, wording::excerpt};
@@ -123,8 +123,8 @@ impl Ledger {
         self.role(principal) == Some(Role::Admin) || api.is_some_and(|api| api.owner == principal.0)
     }
 
-    /// Returns the limits for a version of an admin's job, if an API token submitted it. The nodes enforce all of
-    /// them except the one for the disk (PROTOCOL api-token).
+    /// Returns the limits for a version of an admin's job, if an API token or a limited task submitted it. The nodes
+    /// enforce all of them except the one for the disk (PROTOCOL api-token).
     pub fn token_ceilings(&self, job: &JobKey, version: Version) -> Option<NodeCeilings> {
         // An older worker would move the job's volumes into a tenant's pool.
         if self.level < LEVEL_2_1 || self.ceilings_of(&job.owner).is_some() {
@@ -133,8 +133,9 @@ impl Ledger {
         let base = job.base();
         let record = self.jobs.get(&base)?;
         let exact = record.version_record(version).filter(|_| base == *job);
-        let submitter = exact.or_else(|| record.versions.last())?.by.as_ref()?;
-        names_api_token(submitter).then(|| self.ceilings.get(&job.owner).copied().unwrap_or_default().node)
+        let known = exact.or_else(|| record.versions.last())?;
+        let is_limited = known.by_limited_task || names_api_token(known.by.as_ref()?);
+        is_limited.then(|| self.ceilings.get(&job.owner).copied().unwrap_or_default().node)
     }
 
     fn check_token_rights(&self, token: &ApiToken) -> Result<(), Refusal> {
@@ -145,7 +146,7 @@ impl Ledger {
             if !is_right(right) {
                 return Err(unknown_right(&excerpt(right)));
             }
-            if right.starts_with(JOBS) || right == ADMIN_JOBS || right == READ_JOBS {
+            if reaches_other_owners(right) {
                 let right = excerpt(right);
                 return Err(Refusal::invalid(format!(
                     "an API token acts for one owner, so it cannot have `{right}`"

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     error::Refusal,
-    ids::{JobKey, Principal, base_name},
+    ids::{JobKey, Principal, STACK_LIMIT, base_name},
     job::{
         Job, Template,
         container::{Container, Source},
@@ -56,8 +56,13 @@ impl Ledger {
         if self.role(principal) == Some(Role::Admin) {
             return Ok(());
         }
+        if let Command::Copy { stack, step } = command
+            && self.stack_limit(principal).is_some()
+        {
+            return self.authorize_rehearsal(principal, stack, step);
+        }
         match command.right() {
-            Right::EndJob(job) if principal.is_api_token() => {
+            Right::EndJob(job) if self.acts_as_token(principal) => {
                 check_not_reserved(job)?;
                 self.check_stack_job(principal, job)
             }
@@ -70,7 +75,7 @@ impl Ledger {
             }
             Right::ChangeSecret(secret) => self.authorize_secret(principal, secret),
             Right::SubmitJobs => self.authorize_submitted(principal, command),
-            Right::ActForOwner(_) if principal.is_api_token() => {
+            Right::ActForOwner(_) if self.acts_as_token(principal) => {
                 Err(self.outside_limit(principal, "alert rules"))
             }
             Right::Admin | Right::ActForOwner(_) | Right::CreateToken(_) | Right::RemoveToken(_) => Ok(()),
@@ -109,7 +114,7 @@ impl Ledger {
         container: &Container,
     ) -> Result<(), Refusal> {
         let mut missing = rights_inside(container);
-        missing.retain(|right| !covered(vouched, right));
+        missing.retain(|right| !covered(vouched, right) && !right.starts_with(STACK_LIMIT));
         if missing.is_empty() {
             return Ok(());
         }
@@ -228,7 +233,7 @@ impl Ledger {
             let what = format!("version {} of the job {key}", known.version.number);
             let mut needed = required_rights(&job);
             needed.extend(job.task.container.identity.iter().flatten().cloned());
-            if principal.is_task() {
+            if principal.is_task() && !self.is_limited_task(principal) {
                 needed.extend(self.missing_for_job(principal, &key.owner, &job));
             }
             self.require(principal, &what, needed)?;
@@ -256,7 +261,8 @@ impl Ledger {
         let Some(volume) = volumes.find(|it| matches!(it.source, Source::Host(_)) && !it.no_links) else {
             return Ok(());
         };
-        if !principal.is_task() && self.has_host_paths_of(principal, owner) {
+        let is_plain_task = principal.is_task() && !self.is_limited_task(principal);
+        if !is_plain_task && self.has_host_paths_of(principal, owner) {
             return Ok(());
         }
         let message = format!(

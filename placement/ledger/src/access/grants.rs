@@ -109,6 +109,11 @@ pub(crate) fn is_right(text: &str) -> bool {
         || text.strip_prefix(NFS).is_some_and(is_server_or_share)
 }
 
+/// Whether a right is about the jobs of other owners, which no API token and no limited task may have.
+pub(super) fn reaches_other_owners(right: &str) -> bool {
+    right.starts_with(JOBS) || right == ADMIN_JOBS || right == READ_JOBS
+}
+
 /// A share must be written in its normal form, because rights are compared as text.
 fn is_server_or_share(text: &str) -> bool {
     NfsShare::is_server(text) || NfsShare::parse(text).map(|share| share.to_string()).as_deref() == Some(text)

@@ -95,7 +95,7 @@ impl Ledger {
         self.acts_for(principal, owner) && self.stack_limit(principal).is_none()
     }
 
-    /// Like [`Self::may_change`], but also true for a token that may change only one of the owner's stacks.
+    /// Like [`Self::may_change`], but also true for a token or a task that may change only one of the owner's stacks.
     pub fn acts_for(&self, principal: &Principal, owner: &str) -> bool {
         let of_owner = || self.has_right(principal, &format!("{}{owner}", grants::JOBS));
         let known = self.role(principal).is_some_and(|role| !role.is_for_nodes());
@@ -112,7 +112,7 @@ impl Ledger {
         if self.has_right(principal, grants::READ_JOBS) || self.has_right(principal, grants::ADMIN_JOBS) {
             return None;
         }
-        if principal.is_api_token() && !self.may_change(principal, principal.owner()) {
+        if self.acts_as_token(principal) && !self.may_change(principal, principal.owner()) {
             return Some(BTreeSet::new());
         }
         let granted = self.granted_rights(principal);

@@ -440,6 +440,7 @@ impl JobRecord {
             version: self.version,
             at_ms: at.ms,
             by: at.by.cloned(),
+            by_limited_task: at.is_limited_task,
             node: at.node,
             document: StoredDocument::new(&document),
             images: images.clone(),

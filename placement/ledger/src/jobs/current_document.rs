@@ -156,7 +156,16 @@ mod tests {
 
     #[test]
     fn a_record_keeps_the_job_that_was_parsed_to_check_its_submission() {
-        let at = Context { index: 1, cell: 1, ms: 0, by: None, node: None, part: 0, parsed: &|_| None };
+        let at = Context {
+            index: 1,
+            cell: 1,
+            ms: 0,
+            by: None,
+            is_limited_task: false,
+            node: None,
+            part: 0,
+            parsed: &|_| None,
+        };
         let key = JobKey { owner: "ann".into(), name: "web".into() };
         let mut ledger = Ledger::default();
         for image in ["a", "b"] {

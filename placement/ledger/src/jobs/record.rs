@@ -126,6 +126,9 @@ pub struct VersionRecord {
     pub version: Version,
     pub at_ms: u64,
     pub by: Option<Principal>,
+    /// Whether `by` is a task that was limited to a stack.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_limited_task: bool,
     /// The node through which the version was submitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,

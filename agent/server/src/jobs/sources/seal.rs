@@ -72,7 +72,7 @@ pub(crate) fn variables_for_copy(
     original: &StackKey,
     copy: &StackKey,
 ) -> Result<Option<NewSecret>, Refusal> {
-    check_change(cx, copy)?;
+    check_change(cx, original)?;
     let ledger = cx.ledger();
     let stored = History::open(cx.identity, &ledger, original)?;
     let variables = stored.in_effect(stored.set_of(ledger.stacks.get(original).and_then(|it| it.current())));

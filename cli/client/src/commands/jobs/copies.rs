@@ -10,7 +10,7 @@ use api::{
     documents::{copies::StackCopied, diff::JobDiff},
 };
 use compose::Outline;
-use ledger::stacks::ReleaseState;
+use ledger::stacks::{ReleaseState, rehearsal_prefix};
 use model::error::ErrorCode;
 use serde_json::{Map, Value, json};
 use tokio::time::sleep;
@@ -35,8 +35,6 @@ use crate::{
 
 /// The cell removes a temporary copy after a minute without a renewal.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
-/// How much of the original's name a rehearsal's name keeps. The names of jobs and secrets begin with it.
-const KEPT_OF_NAME: usize = 12;
 const LEASE_HINT: &str = "the cell removes a temporary copy within a few minutes; `covey stack ls` shows it";
 
 /// Runs `covey up` with one of the options for copies.
@@ -202,9 +200,8 @@ async fn reason_to_skip(
 }
 
 fn rehearsal_name(original: &str, random: [u8; 16]) -> String {
-    let start: String = original.chars().take(KEPT_OF_NAME).collect();
     let suffix: String = random.iter().take(3).map(|byte| format!("{byte:02x}")).collect();
-    format!("{}-try-{suffix}", start.trim_end_matches('-'))
+    format!("{}{suffix}", rehearsal_prefix(original))
 }
 
 /// Returns the arguments that give the copy `name` the same release as `real` gives the original.

@@ -177,6 +177,12 @@ impl<'a> StoredJob<'a> {
         matches!(self.0["identity"], Value::Bool(true) | Value::Array(_))
     }
 
+    /// The stack to which the job's `identity` limits its tasks.
+    pub fn stack_limit(self) -> Option<&'a str> {
+        let mut entries = self.0["identity"].as_array()?.iter().filter_map(Value::as_str);
+        entries.find_map(|entry| entry.strip_prefix(crate::ids::STACK_LIMIT))
+    }
+
     /// Whether the document has the key `domain`.
     pub fn has_domain(self) -> bool {
         self.0.get("domain").is_some()
