@@ -22,5 +22,6 @@ pub(crate) mod rotation;
 pub(crate) mod schedules;
 pub(crate) mod scripts;
 pub(crate) mod secrets;
+mod stack_limit;
 pub(crate) mod stacks;
 mod teams;

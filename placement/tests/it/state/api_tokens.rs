@@ -163,7 +163,7 @@ fn a_token_for_a_stack_cannot_mount_the_secret_of_a_route() {
 }
 
 /// Applies a command in the name of `by`, without checking their rights.
-fn apply_as(world: &mut World, by: &Principal, command: Command) -> Answer {
+pub(super) fn apply_as(world: &mut World, by: &Principal, command: Command) -> Answer {
     let index = world.ledger.applied + 1;
     let stamp = RequestStamp { principal: by.clone(), id: RequestId(index.to_string()), node: None };
     world.ledger.apply(index, &Entry::new(Some(stamp), 0, command))
