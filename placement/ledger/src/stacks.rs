@@ -27,7 +27,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    copies::{name_in_copy, rehearsal_prefix},
     following::{FOLLOWER_SUFFIX, FollowStep, NewFollowing, credential_of, follower_of},
     progress::{ReleaseStep, dependencies},
     restore::StackPiece,
@@ -42,7 +41,7 @@ pub use crate::{
     },
     jobs::update::Failure,
     new_release::{Edit, NewRelease, NewSecret, NodeFolder, ReleaseKind, Source},
-    stack_copy::{COPY_LEASE_MS, CopyState, CopyStep, NewCopy, StackCopy},
+    stack_copy::{COPY_LEASE_MS, CopyState, CopyStep, NewCopy, StackCopy, name_in_copy, rehearsal_prefix},
 };
 
 /// Stacks are named like jobs: by an owner and a name.

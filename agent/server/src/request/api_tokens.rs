@@ -21,7 +21,8 @@ const CHECKED_BY_LEDGER: &[Verb] = &[
 ];
 
 /// The verbs that name a stack. Their handlers compare it with the token's stack.
-const CHECKED_BY_HANDLER: [Verb; 4] = [
+const CHECKED_BY_HANDLER: &[Verb] = &[
+    calls::ReportFollowing::VERB,
     calls::ShowSource::VERB,
     calls::ListVariables::VERB,
     calls::ChangeStack::VERB,

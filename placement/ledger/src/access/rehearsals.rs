@@ -1,11 +1,14 @@
 //! The copies that a principal with a stack limit may have: temporary, fully confined ones of its own stack (PROTOCOL
 //! stack-limit).
 
-use model::{error::Refusal, ids::Principal};
+use model::{
+    error::Refusal,
+    ids::{JobKey, Principal},
+};
 
 use crate::{
     Ledger,
-    stacks::{CopyState, CopyStep, StackKey, rehearsal_prefix},
+    stack_copy::{CopyState, CopyStep, rehearsal_prefix},
 };
 
 /// The number of hex digits that end the name of a rehearsal.
@@ -39,7 +42,7 @@ impl Ledger {
     pub fn authorize_rehearsal(
         &self,
         principal: &Principal,
-        copy: &StackKey,
+        copy: &JobKey,
         step: &CopyStep,
     ) -> Result<(), Refusal> {
         let Some(stack) = self.stack_limit(principal) else { return Ok(()) };

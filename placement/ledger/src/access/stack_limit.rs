@@ -9,7 +9,7 @@ use model::{
 };
 
 use super::grants::reaches_other_owners;
-use crate::{Ledger, level::LEVEL_2_1, stacks::name_in_copy, wording::excerpt};
+use crate::{Ledger, level::LEVEL_2_1, stack_copy::name_in_copy, wording::excerpt};
 
 /// Follows the stack's name in the name of the job that follows its repository.
 pub(super) const FOLLOWER_SUFFIX: &str = "-covey-follow";

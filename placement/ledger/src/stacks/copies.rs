@@ -24,22 +24,8 @@ use crate::{
     Answer, Completion, JobRecord, Ledger, SecretKey, Submissions,
     answer::{CHANGED, UNCHANGED},
     context::Context,
+    stack_copy::name_in_copy,
 };
-
-/// How much of the original's name a rehearsal's name keeps. The names of jobs and secrets begin with it.
-const KEPT_OF_NAME: usize = 12;
-
-/// Returns how the names of a stack's rehearsals begin.
-pub fn rehearsal_prefix(original: &str) -> String {
-    let start: String = original.chars().take(KEPT_OF_NAME).collect();
-    format!("{}-try-", start.trim_end_matches('-'))
-}
-
-/// Returns the name that a job of the stack `original` has in the stack `copy`.
-pub fn name_in_copy(job: &str, original: &str, copy: &str) -> String {
-    let service = job.strip_prefix(original).and_then(|rest| rest.strip_prefix('-')).unwrap_or(job);
-    format!("{copy}-{service}")
-}
 
 /// Returns the rest of a secret's name, if the secret belongs to the stack.
 fn secret_of<'a>(stack: &str, secret: &'a str) -> Option<&'a str> {
