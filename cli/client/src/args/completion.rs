@@ -81,7 +81,8 @@ impl Expected {
         } else if let Some(arg) = positional(command, positionals) {
             expected.accept(arg, command);
         } else if positionals == 0 {
-            expected.words = command.get_subcommands().map(|verb| verb.get_name().to_owned()).collect();
+            let verbs = command.get_subcommands().filter(|verb| !verb.is_hide_set());
+            expected.words = verbs.map(|verb| verb.get_name().to_owned()).collect();
         }
         expected
     }

@@ -1,6 +1,7 @@
 //! Arguments of the commands for jobs and their updates.
 
 pub(crate) mod env;
+pub(crate) mod follow;
 pub(crate) mod render;
 pub(crate) mod run;
 pub(crate) mod select;

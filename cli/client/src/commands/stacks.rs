@@ -1,5 +1,7 @@
 //! `covey stack`.
 
+mod follow;
+mod follower;
 pub(crate) mod wait;
 
 use std::{collections::BTreeSet, time::SystemTime};
@@ -30,6 +32,9 @@ pub(crate) async fn request(verb: Stack, session: &Session) -> Result<(), Failur
             let call = calls::ListReleases { stack: named_or_default(stack)? };
             session.show(call, |list| output::stacks::history(list, SystemTime::now())).await
         }
+        Stack::Follow(args) => follow::follow(*args, session).await,
+        Stack::Unfollow { stack, yes } => follow::unfollow(named_or_default(stack)?, yes, session).await,
+        Stack::FollowLoop { stack } => Box::pin(follower::run(&stack, session)).await,
         Stack::Source { stack } => super::sources::source(named_or_default(stack)?, session).await,
     }
 }
@@ -40,6 +45,8 @@ pub(crate) fn describe(verb: &Stack) -> String {
         Stack::Ls => "list stacks".into(),
         Stack::Show { .. } => "show the stack".into(),
         Stack::History { .. } => "list the releases".into(),
+        Stack::Follow(_) | Stack::FollowLoop { .. } => "follow the repository".into(),
+        Stack::Unfollow { .. } => "stop following".into(),
         Stack::Source { .. } => "show the source".into(),
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use api::JobName;
 use clap::{Args, Subcommand};
 
+use super::{follow::Follow, wait_options::effect_options};
 use crate::args::values::names::parse_job;
 
 // No doc comment: clap would show it in place of the command's description.
@@ -97,6 +98,26 @@ pub(crate) enum Stack {
         /// Name of the stack [default: the stack of compose.yaml]
         #[arg(value_parser = parse_job)]
         stack: Option<JobName>,
+    },
+    Follow(Box<Follow>),
+    /// Stop following a git branch, and delete the stack's previews
+    ///
+    /// The stack keeps running. Its previews are deleted with their volumes, and so is its deploy key.
+    #[command(args = effect_options(), after_help = "Example: covey stack unfollow shop")]
+    Unfollow {
+        /// Name of the stack [default: the stack of compose.yaml]
+        #[arg(value_parser = parse_job)]
+        stack: Option<JobName>,
+        /// Do not ask before deleting previews
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Keep a stack at the head of its branch. Only the stack's follower runs this
+    #[command(hide = true, after_help = "Example: covey stack follow-loop shop")]
+    FollowLoop {
+        /// Name of the stack
+        #[arg(value_parser = parse_job)]
+        stack: JobName,
     },
     /// Print the Compose files of the release that a stack is on
     #[command(after_help = "Example: covey stack source shop > compose.yaml")]

@@ -59,7 +59,7 @@ mod tests {
     const WITHOUT_WAIT: &str =
         "help ls show ps logs exec why diff wait ui dev init join login version completion
         history endpoints render schema port-forward metrics agent doctor context backups files
-        capacity events top usage whatif audit sql export ca verify source shell";
+        capacity events top usage whatif audit sql export ca verify source shell follow-loop";
 
     fn check(parent: &Command) {
         for command in parent.get_subcommands() {

@@ -39,6 +39,9 @@ use crate::{
     session::Session,
 };
 
+/// Precedes the indented list of the changes that `--keep-changes` keeps. A stack's follower reads that list.
+pub(crate) const KEPT_HEADING: &str =
+    "these changes are not in your files or your environment, and stay as they are:";
 /// These describe the client's machine, not the stack. A colleague's values must not change the jobs.
 const MACHINE_VARIABLES: [&str; 9] =
     ["HOME", "USER", "LOGNAME", "UID", "GID", "HOSTNAME", "PATH", "SHELL", "TMPDIR"];
@@ -254,8 +257,12 @@ impl<'a> Converter<'a> {
 
         self.keeps_edits = request.on_changes == OnChanges::Keep;
         if !changes.is_empty() && request.options.copy.is_none() {
-            let effect = if self.keeps_edits { "stay as they are" } else { "would be overwritten" };
-            say!("these changes are not in your files or your environment, and {effect}:");
+            match self.keeps_edits {
+                true => say!("{KEPT_HEADING}"),
+                false => {
+                    say!("these changes are not in your files or your environment, and would be overwritten:")
+                }
+            }
             changes.iter().for_each(|change| say!("  {}", printable(change)));
             if request.on_changes == OnChanges::Ask && purpose == Purpose::Run {
                 self.keeps_edits = ask_to_keep()?;
