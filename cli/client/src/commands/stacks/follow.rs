@@ -38,8 +38,9 @@ impl Repository {
         else {
             return Repository { url: url.to_owned(), login: None };
         };
-        // A password may contain a `/`. Without a `:` before that, the `@` belongs to the path.
-        if user.split_once('/').is_some_and(|(first, _)| !first.contains(':')) {
+        // A password may contain a `/`. If a host and a port precede the `/`, the `@` belongs to the path.
+        let is_host = |text: &str| text.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_ok());
+        if user.split_once('/').is_some_and(|(first, _)| is_host(first)) {
             return Repository { url: url.to_owned(), login: None };
         }
         let user = user.replace('@', "%40").replace('/', "%2F").replace('#', "%23").replace('?', "%3F");
@@ -214,7 +215,8 @@ mod tests {
             assert_eq!(repository.url, "https://host:8443/shop.git");
             assert_eq!(repository.login, Some(format!("https://{stored}@host:8443\n")));
         }
-        for url in ["https://host/@ann/shop", "ssh://git@host/shop", "git@host:shop"] {
+        for url in ["https://host/@ann/shop", "https://host:8443/a@b", "ssh://git@host/shop", "git@host:shop"]
+        {
             assert_eq!(Repository::new(url), Repository { url: url.to_owned(), login: None });
         }
     }

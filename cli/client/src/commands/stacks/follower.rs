@@ -94,7 +94,7 @@ impl Follower<'_> {
     async fn list(&self, found: &watch::Sender<Option<Head>>) -> Result<Duration, Failure> {
         let (following, _) = self.read().await?;
         let git = Git::new(&following).map_err(Failure::system("prepare a folder for git"))?;
-        let mut head = None;
+        let mut head: Option<Head> = None;
         let report = match git.list().await.map(|text| Listing::parse(&text)) {
             Err(why) => Report::Unreachable { text: why.to_string() },
             Ok(listing) => {
@@ -107,6 +107,13 @@ impl Follower<'_> {
         };
         if let Report::Unreachable { text } = &report {
             say!("{text}");
+        }
+        // `follow --wait` takes the outcome that it sees after the first listing, which must not be that of an older commit.
+        if let (None, Some(tried), Some(head)) = (following.checked_ms, &following.tried, &head)
+            && tried.commit != head.commit
+        {
+            self.report(Report::Tried(Tried { commit: head.commit.clone(), outcome: Attempt::Running }))
+                .await?;
         }
         self.report(report).await?;
         found.send_replace(head);
