@@ -3,6 +3,7 @@
 
 pub(crate) mod admin_uploads;
 pub mod private_names;
+mod tags;
 pub(crate) mod variants;
 
 use std::{collections::BTreeMap, str::FromStr};

@@ -10,7 +10,7 @@
 //!    the handles of [`Common`], and the one component that it names as its `State`.
 //! 3. [`request`] has what all features share, including authorization and the handler traits.
 //!
-//! Apart from its listeners and the removal of copies, this crate runs no background loops; those are in [`agent_control`]. It does not
+//! Apart from its listeners, the removal of copies and following `tags`, this crate runs no background loops; those are in [`agent_control`]. It does not
 //! know how the agent starts or exits, or what a user typed.
 
 mod access;
@@ -30,6 +30,7 @@ pub mod request;
 mod stacks;
 pub mod start;
 mod storage;
+mod tags;
 mod tasks;
 
 pub use crate::{

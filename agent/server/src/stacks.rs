@@ -1,5 +1,7 @@
 //! Requests that show stacks and their releases.
 
+mod tags;
+
 use std::collections::BTreeMap;
 
 use agent_core::{explain::documents::Seen, place::RolloutStatus};
@@ -71,6 +73,7 @@ impl ReadHandler for calls::ShowStack {
                 let document = StackDetails {
                     release: describe(release, &key, &reader),
                     last_done: stack.last_done().map(|done| done.number),
+                    tags: tags::describe(&seen.ledger, &key),
                     name: key.name,
                     owner: key.owner,
                     git,

@@ -10,6 +10,7 @@ use crate::{
     dispatch::state::Server,
     https::Port,
     listeners::{http, socket, task_socket},
+    tags::Tags,
 };
 
 /// Starts accepting clients. Aborting the returned handle closes the local socket.
@@ -25,6 +26,12 @@ pub fn start(
     let shared = server.clone();
     supervisor
         .spawn("removal of copies", async move { removal::run(&shared.common, &shared.local_volumes).await });
+    let tags = Tags {
+        common: server.common.clone(),
+        images: server.images.clone(),
+        backups: server.control.backups.clone(),
+    };
+    supervisor.spawn("following tags", tags.run());
     supervisor.spawn("sockets of tasks", task_socket::serve_tasks(server.clone()));
     supervisor.spawn("requests", socket::serve(listener, server)).abort_handle()
 }

@@ -193,6 +193,9 @@ impl<'a> Service<'a> {
             "build" => self.build(node, project)?,
             "pull_policy" if node.text()? == "always" => self.job.pulls = true,
             "pull_policy" if matches!(node.text()?, "missing" | "if_not_present" | "build") => {}
+            "pull_policy" if units::is_pull_interval(node.text()?) => {
+                self.set(&["pull_every"], units::pull_interval(node)?, at)
+            }
             "container_name" => _ = self.aliases.insert(node.text()?.to_lowercase(), at.clone()),
             "hostname" => {
                 let name = node.text()?.trim_end_matches('.');
@@ -584,7 +587,7 @@ const NO_EFFECT: [(&str, &str); 6] = [
     ("attach", "`covey logs` shows the output of a service"),
     (
         "pull_policy pull_refresh_after",
-        "an image is pulled if no node has it, with `always`, or by `covey image pull`",
+        "an image is pulled if no node has it, with `always`, or on a timer with `daily`, `weekly` or `every_12h`",
     ),
     ("external_links", "other jobs are reached by their names"),
     (

@@ -17,6 +17,32 @@ fn quantity(text: &str) -> Option<(f64, &str, &str)> {
     Some((number.trim().parse().ok().filter(|number| *number >= 0.0)?, unit, rest))
 }
 
+/// Whether a `pull_policy` asks for pulls on a timer.
+pub(crate) fn is_pull_interval(policy: &str) -> bool {
+    matches!(policy, "daily" | "weekly") || policy.starts_with("every_")
+}
+
+/// Converts such a `pull_policy`, for example from `every_1d12h` to `36h`.
+pub(crate) fn pull_interval(node: &Node) -> Result<Value> {
+    let text = node.text()?;
+    let wrong = || node.at.says(format!("this must be an interval such as every_1d12h, not `{text}`"));
+    let mut rest = match text {
+        "daily" => "1d",
+        "weekly" => "1w",
+        _ => text.strip_prefix("every_").filter(|time| !time.is_empty()).ok_or_else(wrong)?,
+    };
+    let mut seconds = 0.0;
+    while !rest.is_empty() {
+        let (number, unit, tail) = quantity(rest).ok_or_else(wrong)?;
+        let units = [("s", 1.0), ("m", 60.0), ("h", 3_600.0), ("d", 86_400.0), ("w", 604_800.0)];
+        seconds += number * units.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?.1;
+        rest = tail;
+    }
+    let seconds = seconds as u64;
+    Ok(if seconds.is_multiple_of(3_600) { format!("{}h", seconds / 3_600) } else { format!("{seconds}s") }
+        .into())
+}
+
 /// Converts a duration, for example from `1m30s` to `90s`.
 pub(crate) fn time(node: &Node) -> Result<Value> {
     let text = node.text()?;

@@ -509,6 +509,11 @@ pub enum Command {
         seq: u32,
         step: UpdateStep,
     },
+    /// The placer has checked these tags of a stack.
+    CheckTags {
+        stack: StackKey,
+        outcomes: BTreeMap<String, stacks::TagOutcome>,
+    },
     /// The placer advances the release of a stack that has this number.
     StepRelease {
         stack: StackKey,
@@ -656,6 +661,7 @@ impl Command {
             | Command::Follow { .. }
             | Command::Rotation(RotationStep::Dismiss)
             | Command::StepRelease { .. }
+            | Command::CheckTags { .. }
             | Command::StepUpdate { step: UpdateStep::Ready, .. } => level::LEVEL_2_1,
             Command::Set { images, .. } if !model::is_default(images) => level::LEVEL_2_1,
             Command::Grant { give, .. } if give.contains(access::grants::BUILD) => level::LEVEL_2_1,
@@ -813,6 +819,7 @@ impl Ledger {
             Command::StepUpdate { uid, update, seq, step } => {
                 Ok(self.step_update(at, *uid, *update, *seq, step))
             }
+            Command::CheckTags { stack, outcomes } => Ok(self.record_tags(at, stack, outcomes)),
             Command::StepRelease { stack, release, step } => Ok(self.step_release(at, stack, *release, step)),
             Command::Copy { stack, step } => self.step_copy(at, stack, step),
             Command::Follow { stack, step } => self.step_following(at, stack, step),

@@ -11,6 +11,7 @@ mod following;
 mod previews;
 mod progress;
 mod restore;
+mod tags;
 mod wording;
 
 use std::{
@@ -30,6 +31,7 @@ pub use self::{
     following::{FOLLOWER_SUFFIX, FollowStep, NewFollowing, credential_of, follower_of},
     progress::{ReleaseStep, dependencies},
     restore::StackPiece,
+    tags::{FollowedTag, TagOutcome, TagRecord, TagTrouble, TagVerdict},
 };
 use crate::{
     JobRecord, Ledger, SecretKey, StoredDocument, UnknownFields, UpdateState, jobs::share::RECORD_BYTES,
@@ -67,6 +69,9 @@ pub struct Stack {
     /// Set if the stack is a copy of another one. All its jobs are then confined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy: Option<StackCopy>,
+    /// The checks of the tags that its jobs follow, by the names of the images.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tags: BTreeMap<String, TagRecord>,
     /// The folder in which the stack ran when it was last removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_folder: Option<NodeFolder>,

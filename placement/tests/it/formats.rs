@@ -101,6 +101,17 @@ fn entries() -> Vec<Entry> {
 }
 
 #[test]
+fn the_checks_of_tags_keep_their_format() {
+    use ledger::stacks::TagOutcome;
+    let outcomes = [
+        ("a:1".to_owned(), TagOutcome::Settled { pinned: "sha256:0f".into() }),
+        ("b:1".to_owned(), TagOutcome::Released),
+        ("c:1".to_owned(), TagOutcome::Failed { text: "no route".into() }),
+    ];
+    frozen("tag_entries", &[Command::CheckTags { stack: stack_key(), outcomes: outcomes.into() }]);
+}
+
+#[test]
 fn entries_and_answers() {
     let entries = entries();
     let written = frozen("entries", &entries);

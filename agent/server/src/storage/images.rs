@@ -2,6 +2,7 @@
 
 pub(crate) mod registries;
 pub(crate) mod store;
+pub(crate) mod tags;
 mod visibility;
 
 use agent_images::Images;

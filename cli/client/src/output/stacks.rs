@@ -1,5 +1,7 @@
 //! Stacks and their releases (`covey stack`).
 
+mod tags;
+
 use std::{collections::BTreeSet, time::SystemTime};
 
 use api::documents::{
@@ -79,6 +81,7 @@ pub(crate) fn details(stack: &Single<StackDetails>, now: SystemTime) -> String {
     for (job, keys) in &release.edited {
         lines += &paragraph(&format!("changed outside the file, in {}: {}", text(job), joined(keys, ", ")));
     }
+    lines.extend(stack.document.tags.iter().map(|tag| tags::lines(tag, now)));
     for (job, why) in waiting {
         lines += &paragraph(&format!("waiting for {}: {}", text(job), text(why)));
     }

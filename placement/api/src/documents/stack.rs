@@ -86,6 +86,9 @@ pub struct StackDetails {
     pub release: ReleaseItem,
     /// The newest release that is done, to which a failed release returns.
     pub last_done: Option<u64>,
+    /// The tags that the stack's running jobs follow.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<TagItem>,
     /// The stack's jobs as they are now.
     pub jobs: Vec<JobSummary>,
     /// The jobs for which a running release or its rollback waits, each with the reason.
@@ -126,6 +129,24 @@ pub struct ReleaseItem {
     pub summary: String,
     /// Sentences that describe the release, its failure and its rollback.
     pub explanation: Vec<String>,
+}
+
+/// A tag that a stack follows.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct TagItem {
+    pub image: String,
+    /// The jobs that follow it.
+    pub jobs: Vec<String>,
+    pub every_ms: u64,
+    /// When the last check succeeded (RFC 3339).
+    pub checked: Option<String>,
+    /// The tag's digest, if its release has failed or was undone.
+    pub held: Option<String>,
+    /// Why the last check has failed, or has made no release.
+    pub trouble: Option<String>,
+    /// When the checks began to fail (RFC 3339).
+    pub trouble_since: Option<String>,
 }
 
 /// Why a release has failed.

@@ -15,8 +15,7 @@ const PURPOSES: [Purpose; 5] = [
     },
     Purpose {
         images: &["watchtower", "ouroboros", "diun", "whats-up-docker", "getwud/", "shepherd"],
-        advice: "to update images, remove this service, set `pull_policy: always` on the others, \
-                 and repeat `covey run`, for example from a timer",
+        advice: "to update images, remove this service, and set `pull_policy: daily` on the others",
     },
     Purpose {
         images: &["portainer", "dockge", "yacht", "swarmpit", "komodo", "visualizer"],

@@ -56,6 +56,16 @@ fn a_pull_policy_chooses_between_the_image_and_the_build() {
 }
 
 #[test]
+fn a_pull_policy_with_an_interval_follows_the_tag() {
+    for (policy, every) in
+        [("daily", "24h"), ("weekly", "168h"), ("every_1d12h", "36h"), ("every_1m5s", "65s")]
+    {
+        let stack = stack(&[("c.yaml", &one(&format!("pull_policy: {policy}")))]);
+        assert_eq!(job(&stack, "shop-a")["pull_every"], every);
+    }
+}
+
+#[test]
 fn the_latest_recreation_of_a_service_is_part_of_its_job() {
     let recreated = [(ALL_SERVICES.to_owned(), 3), ("a".to_owned(), 5), ("b".to_owned(), 7)];
     let stack =

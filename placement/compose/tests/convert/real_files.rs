@@ -84,7 +84,7 @@ fn names_and_devices_that_docker_accepts_are_converted() {
 fn the_error_about_dockers_socket_names_the_replacement() {
     for (image, wanted) in [
         ("traefik", "its own reverse proxy"),
-        ("containrrr/watchtower", "`pull_policy: always`"),
+        ("containrrr/watchtower", "`pull_policy: daily`"),
         ("portainer/portainer-ce", "its own dashboard"),
         ("amir20/dozzle", "`covey logs`"),
     ] {

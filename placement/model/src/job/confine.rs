@@ -20,7 +20,7 @@ use super::{
 /// The keys of a job that a copy loses, and of which the user is told.
 const REMOVED_JOB_KEYS: [&str; 6] = ["schedule", "backup", "identity", "domain", "allow", "alert"];
 /// The keys of a job that a copy loses without a notice.
-const QUIET_JOB_KEYS: [&str; 2] = ["priority", "before_backup"];
+const QUIET_JOB_KEYS: [&str; 3] = ["priority", "before_backup", "pull_every"];
 /// The keys of a task that a copy loses, and of which the user is told. Countable resources are devices.
 const REMOVED_TASK_KEYS: [&str; 1] = ["resources"];
 /// The keys of a task that claim more than the batch band gets, or that take part in the updates of other jobs.

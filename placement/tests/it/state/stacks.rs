@@ -2,6 +2,7 @@
 
 mod copies;
 pub(crate) mod following;
+mod tags;
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -90,6 +90,7 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, ledger: &Ledger, now: Now
     let blocked = job.blocked().or_else(|| job.schedule_blocked());
     let all = [
         blocked,
+        job.cannot_follow_tag(ledger),
         job.waits_for_volume(),
         job.failing(),
         job.failed(),
@@ -705,6 +706,23 @@ impl Job<'_> {
         found.problem.index = failure.index;
         found.fix(format!("covey why {}", self.key), "shows the failure, and what became of the other jobs");
         found.fix(format!("covey stack history {stack}"), "lists the releases");
+        Some(found)
+    }
+
+    /// Reports that the checks of the job's tag, or the backups before its release, have failed for a while.
+    fn cannot_follow_tag(&self, ledger: &Ledger) -> Option<Found> {
+        self.census.wanted.record.stored().pull_every_ms()?;
+        let stack = ledger.stack_of(self.key)?;
+        let (image, tag) = ledger
+            .followed_tags(&stack)
+            .into_iter()
+            .find(|(_, tag)| tag.jobs.contains_key(&self.key.name))?;
+        let trouble = tag.lasting_trouble(self.now.wall_ms)?;
+        let cause = format!("cannot follow the tag {image}: {}", trouble.text);
+        let mut found = self.problem(ProblemKind::Following, cause);
+        found.problem.private_to = Some(Box::new(self.key.clone()));
+        found.problem.since_ms = Some(trouble.since_ms);
+        found.fix(format!("covey stack show {stack}"), "shows the last check; covey retries by itself");
         Some(found)
     }
 

@@ -346,6 +346,12 @@ pub(crate) async fn pin(
                 continue;
             }
         }
+        if !will_be_built
+            && let Some(kept) = Box::pin(super::tags::followed_image(cx, images, job, owner, name)).await
+        {
+            pinned.insert(name.to_owned(), kept);
+            continue;
+        }
         let image = resolve(cx, images, name).await.map_err(named)?;
         if !will_be_built && namespace(cx).is_none() {
             check_not_outdated(cx, images, &key, name, Pinned(&image)).await.map_err(named)?;

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use super::{MAX_AFTER, MAX_COUNT, label, task::arguments, unique};
+use super::{MAX_AFTER, MAX_COUNT, duration, label, task::arguments, unique};
 use crate::job::{
     Job,
     container::{Container, Network, SharedNamespace, Shell},
@@ -12,6 +12,8 @@ use crate::job::{
     stack::{Condition, Published},
 };
 
+/// The shortest and the longest `pull_every`.
+const PULL_EVERY_MS: std::ops::RangeInclusive<u64> = 1_000..=366 * 24 * 3_600_000;
 const MAX_ALIASES: usize = 32;
 /// One job may use all the published ports that its owner can have.
 const MAX_PUBLISHED: usize = 250;
@@ -27,6 +29,12 @@ pub(super) fn read_job_keys(
     container: &mut Container,
 ) -> Result<(), DocumentError> {
     container.stack = table.get("stack").map(|f| label(&f)).transpose()?;
+    if let Some(f) = table.get("pull_every") {
+        if container.stack.is_none() {
+            return Err(f.key_error("makes releases of a stack", "add stack = \"NAME\""));
+        }
+        duration(&f, PULL_EVERY_MS)?;
+    }
     table.flag("one_off")?;
     table.read("builder", &mut container.builder, Field::flag)?;
     let Some(f) = table.get("depends_on") else { return Ok(()) };

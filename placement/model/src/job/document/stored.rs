@@ -45,6 +45,11 @@ impl<'a> StoredJob<'a> {
         self.0["builder"] == true
     }
 
+    /// How often the tag of the job's image is checked.
+    pub fn pull_every_ms(self) -> Option<u64> {
+        crate::job::quantity::parse_duration(self.0["pull_every"].as_str()?).ok()
+    }
+
     /// Whether the document has the key `stack`.
     pub fn has_stack(self) -> bool {
         self.0.get("stack").is_some()

@@ -194,6 +194,12 @@ pub static JOB: Keys = Keys {
             "A DNS label. Commands such as `covey stop` accept this name for all of an owner's jobs with the same `stack`.",
         ),
         job_setting(
+            "pull_every",
+            Form::Time,
+            "How often covey checks whether the tag of `task.image` has moved, and then makes a release of the job's `stack`. At least `1s`.",
+        )
+        .since_level(2),
+        job_setting(
             "aliases",
             TEXTS,
             "Extra names by which tasks in the same stack can reach the job: `[\"my_db\"]`.",
