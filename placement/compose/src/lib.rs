@@ -119,6 +119,8 @@ pub struct Input {
     pub stack: Option<String>,
     /// The stack after which built images are named, if that is another one.
     pub images_of: Option<String>,
+    /// Whether built images are named `STACK-SERVICE` even if `image` names another one, which may be somebody else's.
+    pub renames_builds: bool,
     pub profiles: Vec<String>,
     /// The keys to leave out instead of refusing them (`--ignore`).
     pub ignored: BTreeSet<String>,
@@ -256,6 +258,10 @@ pub struct Build {
     pub is_url: bool,
     /// The Dockerfile to use. Defaults to `Dockerfile` in the context.
     pub dockerfile: Option<PathBuf>,
+    /// The text of the Dockerfile, if the Compose file contains it.
+    pub inline: Option<String>,
+    /// The values of the secrets, by their ids. An id is safe as the name of a file.
+    pub secrets: BTreeMap<String, Vec<u8>>,
     pub target: Option<String>,
     pub arguments: BTreeMap<String, String>,
 }

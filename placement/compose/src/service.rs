@@ -1,5 +1,6 @@
 //! Converts one service into a job. Each key is converted, named in a note, or refused.
 
+mod build_secrets;
 mod confinement;
 mod deploy;
 mod devices;
@@ -101,6 +102,11 @@ impl<'a> Project<'a> {
         })
     }
 
+    /// The default name of the image that a service builds.
+    pub(crate) fn image_of(&self, service: &str) -> String {
+        format!("{}:latest", job_name(self.images_of.unwrap_or(&self.name), service))
+    }
+
     pub(crate) fn note(&mut self, at: &Place, text: impl std::fmt::Display) {
         if self.notes.len() < MAX_NOTES {
             self.notes.push(at.says(text));
@@ -151,7 +157,7 @@ impl<'a> Service<'a> {
             node,
             job: Job {
                 document: json!({"name": job, "stack": project.name, "task": task}),
-                image: format!("{}:latest", job_name(project.images_of.unwrap_or(&project.name), name)),
+                image: project.image_of(name),
                 name: job,
                 place: node.at.clone(),
                 service_name: name.to_owned(),
@@ -443,19 +449,16 @@ impl<'a> Service<'a> {
             );
             return Ok(());
         }
-        for key in ["dockerfile_inline", "secrets", "ssh", "additional_contexts"] {
+        for key in ["ssh", "additional_contexts"] {
             if let Some(node) = node.get(key) {
                 let hint =
                     "build the image yourself, send it with `covey image push`, and name it in `image`";
                 let refusal = node.at.says(format!("covey cannot build with `{key}`")).hint(hint);
-                if key == "dockerfile_inline" {
-                    return Err(refusal);
-                }
                 let risk = "the steps of the build that need it fail";
                 project.refuse_unless_ignored(Ignorable { key: &format!("build.{key}"), risk }, refusal)?;
             }
         }
-        let known = ["context", "dockerfile", "target", "args", "secrets", "ssh", "additional_contexts"];
+        let known = ["context", "dockerfile", "dockerfile_inline", "target", "args", "secrets", "ssh", "additional_contexts"];
         project.note_unknown_keys("build", node, &known)?;
         let context = node.text_of("context")?.unwrap_or(".");
         let is_url = context.contains("://") || context.starts_with("git@");
@@ -463,6 +466,11 @@ impl<'a> Service<'a> {
         let context: std::path::PathBuf = if is_url { context.into() } else { at.resolve(context) };
         let dockerfile =
             node.text_of("dockerfile")?.map(|file| if is_url { file.into() } else { context.join(file) });
+        let inline = node.text_of("dockerfile_inline")?.map(str::to_owned);
+        if inline.is_some() && (is_url || dockerfile.is_some()) {
+            let text = "`dockerfile_inline` cannot be combined with `dockerfile`, or with a URL as the context";
+            return node.at.refuse(text, "remove one of them");
+        }
         let arguments = node.get("args").map(|args| pairs(args, &project.variables)).transpose()?;
         let arguments =
             arguments.into_iter().flatten().map(|(name, value, _)| (name.to_owned(), value)).collect();
@@ -471,13 +479,14 @@ impl<'a> Service<'a> {
         // with and without the sources.
         let usual = ["Dockerfile", "Containerfile"].map(|name| context.join(name));
         let files = dockerfile.as_ref().map_or(&usual[..], std::slice::from_ref);
-        let is_missing = !is_url && files.iter().all(|file| project.disk.is_directory(file).is_none());
+        let is_missing = !is_url && inline.is_none() && files.iter().all(|file| project.disk.is_directory(file).is_none());
         if is_missing && self.node.get("image").is_some() {
             let text = format!("there is no {}, so `image` is used as it is", files[0].display());
             project.note(&node.at, text);
             return Ok(());
         }
-        self.job.build = Some(Build { context, is_url, dockerfile, target, arguments });
+        let secrets = build_secrets::read(node, project)?;
+        self.job.build = Some(Build { context, is_url, dockerfile, inline, secrets, target, arguments });
         Ok(())
     }
 

@@ -48,6 +48,9 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     let mut errors = Vec::new();
     let mut services: Vec<Service<'_>> =
         active.iter().map(|(name, node)| Service::read(name, node, &mut project, &mut errors)).collect();
+    if input.renames_builds {
+        rename_built_images(&mut services, &project);
+    }
     let steps = [check_names, link, order, sidecars::resolve, share_volumes];
     errors.extend(steps.iter().find_map(|step| step(&mut services, &mut project).err()));
     let mut finished: Vec<Job> = Vec::new();
@@ -198,6 +201,23 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
         0 => all.at.refuse("there are no services to run", "--profile NAME selects those with a profile"),
         1..=MAX_SERVICES => Ok(active),
         _ => Err(all.at.says(format!("a stack may have at most {MAX_SERVICES} services"))),
+    }
+}
+
+/// Names each built image after its service. Services that use such an image without building it follow.
+fn rename_built_images(services: &mut [Service<'_>], project: &Project<'_>) {
+    let untagged = |image: &str| image.strip_suffix(":latest").unwrap_or(image).to_owned();
+    let mut renamed = BTreeMap::new();
+    for service in services.iter_mut().filter(|service| service.job.build.is_some()) {
+        let own = project.image_of(service.name);
+        renamed.entry(untagged(&service.job.image)).or_insert_with(|| own.clone());
+        service.job.image = own;
+        service.job.names_image = false;
+    }
+    for service in services.iter_mut().filter(|service| service.job.build.is_none()) {
+        if let Some(own) = renamed.get(&untagged(&service.job.image)) {
+            service.job.image.clone_from(own);
+        }
     }
 }
 

@@ -33,6 +33,9 @@ pub struct Recorded {
     /// The stack after which built images are named, if that is another one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub images_of: Option<String>,
+    /// See [`Input::renames_builds`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub renames_builds: bool,
     pub profiles: Vec<String>,
     /// The keys that `--ignore` has left out.
     pub ignored: BTreeSet<String>,
@@ -132,6 +135,7 @@ impl Recorded {
             files: self.named.iter().map(PathBuf::from).collect(),
             stack: Some(self.project.clone()),
             images_of: self.images_of.clone(),
+            renames_builds: self.renames_builds,
             profiles: self.profiles.clone(),
             ignored: self.ignored.clone(),
             recreated: self.recreated.clone(),

@@ -2,11 +2,13 @@
 //! queries the cell and builds images.
 
 mod architecture;
+pub(crate) mod context;
 mod disk;
 mod in_place;
 mod record;
 pub(crate) mod services;
 pub(crate) mod stored;
+pub(crate) mod within;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -313,6 +315,8 @@ fn input(request: &Request<'_>, purpose: Purpose) -> Result<(Input, PathBuf), Fa
     let first = request.files.first().map_or("", String::as_str);
     let unreadable = |source| JobFileError::Read { file: first.to_owned(), source };
     let absolute = path::absolute(first).map_err(unreadable)?;
+    let within = within::current();
+    within.map(|within| within.resolve(&absolute)).transpose().map_err(unreadable)?;
     // Resolve only the directory. If the file is a symbolic link, the link's own directory names the stack.
     let directory = absolute.parent().unwrap_or(&absolute).canonicalize().map_err(unreadable)?;
     let variables =
@@ -329,7 +333,8 @@ fn input(request: &Request<'_>, purpose: Purpose) -> Result<(Input, PathBuf), Fa
         profiles: request.options.profile.clone(),
         ignored: request.options.ignore.iter().cloned().collect(),
         env_files: request.options.env_file.clone(),
-        variables: default_pwd.into_iter().chain(variables).collect(),
+        variables: default_pwd.into_iter().chain(variables.filter(|_| within.is_none())).collect(),
+        renames_builds: within.is_some(),
         converts_traefik_labels: purpose == Purpose::Convert,
         ..Input::default()
     };

@@ -40,8 +40,9 @@ fn surroundings(key: &str) -> Value {
     let is_mount_option = |kind: &&str| is_within(key, &format!("volumes[].{kind}"));
     let mount_type = ["bind", "tmpfs", "image"].into_iter().find(is_mount_option).unwrap_or("volume");
     let config = if is_within(key, "/configs.*.external") { json!({}) } else { json!({"content": "text"}) };
+    let build_secrets = if is_within(key, "build.secrets") { json!([{"source": "a"}]) } else { json!([]) };
     let service = json!({
-        "build": {"context": "."},
+        "build": {"context": ".", "secrets": build_secrets},
         "configs": [{"source": "a"}],
         "depends_on": {"a": {}},
         "deploy": {"restart_policy": {}, "resources": {"reservations": {"devices": [{"count": 1}]}}},

@@ -362,7 +362,8 @@ services:
             is_url: false,
             dockerfile: None,
             target: Some("t".into()),
-            arguments
+            arguments,
+            ..Build::default()
         })
     );
     let place = stack.jobs[0].place_of(&["task".into(), "env".into(), "B".into()]);

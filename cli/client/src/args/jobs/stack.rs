@@ -28,6 +28,9 @@ pub(crate) struct ComposeOptions {
     pub(crate) selection: super::up::Selection,
     #[arg(skip)]
     pub(crate) copy: Option<Box<ForCopy>>,
+    /// The commit that the release records, instead of the one that git reports.
+    #[arg(skip)]
+    pub(crate) commit: Option<String>,
     /// Include services with this profile; may be repeated
     #[arg(long, value_name = "NAME", help_heading = "Compose files")]
     pub(crate) profile: Vec<String>,

@@ -87,6 +87,12 @@ pub(crate) struct Up {
     /// Deploy nothing. This implements `covey compose pull`, `build` and `config`
     #[arg(long, value_name = "STEP", hide = true)]
     pub(crate) only: Option<Step>,
+    /// Treat the files as hostile: read nothing outside this folder, and no variable of the environment
+    #[arg(long, value_name = "DIR", hide = true, conflicts_with_all = ["allow_read", "in_place"])]
+    pub(crate) within: Option<PathBuf>,
+    /// Record this commit in the release
+    #[arg(long, value_name = "HASH", hide = true)]
+    commit: Option<String>,
     #[command(flatten)]
     pub(crate) compose: ComposeOptions,
     #[command(flatten)]
@@ -207,7 +213,7 @@ impl Up {
             owner: self.owner,
             allow_read: self.allow_read,
             detach: self.detach,
-            compose: ComposeOptions { selection, ..self.compose },
+            compose: ComposeOptions { selection, commit: self.commit, ..self.compose },
             ..Run::default()
         }
     }

@@ -24,6 +24,7 @@ use crate::{
     input::compose_file::{
         self, Request,
         services::{CHOSEN, Chosen, outline, run_step},
+        within,
     },
     output::{current_user, printable},
     session::Session,
@@ -175,6 +176,9 @@ pub(crate) async fn up(args: Up, session: &Session) -> Result<(), Failure> {
 
 /// Tells the files of `covey up` from its services.
 pub(crate) fn into_run(mut args: Up) -> Result<Run, Failure> {
+    if let Some(folder) = &args.within {
+        within::enter(folder, &args.compose.env_file).map_err(Failure::file("read", folder))?;
+    }
     let is_yaml = |word: &String| word.ends_with(".yaml") || word.ends_with(".yml");
     let has_project = args.file.iter().chain(&args.words).any(is_yaml) || files_if_any().is_some();
     let is_file = |word: &String| {
@@ -187,6 +191,9 @@ pub(crate) fn into_run(mut args: Up) -> Result<Run, Failure> {
     let (mut files, services): (Vec<String>, Vec<String>) = args.words.iter().cloned().partition(is_file);
     files.append(&mut args.file);
     args.file = if files.is_empty() { default_files()? } else { files };
+    if args.within.is_some() && !compose_file::is_compose(&args.file)? {
+        return Err(Failure::Arguments("the name of a Compose file must end in .yaml or .yml".into()));
+    }
     let mut jobs = Vec::new();
     let mut counts = BTreeMap::new();
     if !services.is_empty() || !args.scale.is_empty() {

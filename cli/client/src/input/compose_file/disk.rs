@@ -14,7 +14,10 @@ use oci_image::pack::{Attributes, pack_with};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-use super::architecture;
+use super::{
+    architecture,
+    within::{self, Within},
+};
 use crate::{
     failure::Failure,
     jobfile::{self, MAX_SIZE, readable::Readable},
@@ -27,6 +30,8 @@ use crate::{
 pub(super) struct RealDisk {
     /// The folder of the first Compose file, and the files that the command line names.
     expected: Readable,
+    /// If this is set, other paths are refused.
+    pub(super) within: Option<Within>,
     /// The other paths that the Compose files read.
     outside: RefCell<BTreeSet<PathBuf>>,
     /// The packed images, keyed by local path, path in the task, and what they keep of the files.
@@ -46,6 +51,7 @@ impl RealDisk {
     pub(super) fn new(expected: Readable) -> RealDisk {
         RealDisk {
             expected,
+            within: within::current().cloned(),
             outside: RefCell::default(),
             packed: RefCell::default(),
             architecture: Cell::new(architecture::of_this_machine()),
@@ -66,7 +72,16 @@ impl RealDisk {
 
     /// Records that a path is read. A path that cannot be resolved is left to its reader to report.
     pub(super) fn record(&self, path: &Path) {
-        self.outside.borrow_mut().extend(self.expected.outside(path).ok().flatten());
+        // The note would tell hostile files what exists outside.
+        if self.within.is_none() {
+            self.outside.borrow_mut().extend(self.expected.outside(path).ok().flatten());
+        }
+    }
+
+    /// Must precede each read of a file, or of a folder whose links are not followed.
+    fn admit(&self, path: &Path) -> io::Result<()> {
+        self.record(path);
+        self.within.as_ref().map_or(Ok(()), |within| within.check_tree(path))
     }
 
     /// The paths that were read outside the folder. A directory stands for everything below it.
@@ -99,7 +114,9 @@ impl RealDisk {
 
 impl compose::Disk for RealDisk {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.record(path);
+        if !self.within.as_ref().is_some_and(|within| within.is_env_file(path)) {
+            self.admit(path)?;
+        }
         let mut bytes = Vec::new();
         match File::open(path)?.take(MAX_SIZE + 1).read_to_end(&mut bytes)? as u64 {
             0..=MAX_SIZE => Ok(bytes),
@@ -108,24 +125,25 @@ impl compose::Disk for RealDisk {
     }
 
     fn is_directory(&self, path: &Path) -> Option<bool> {
+        // A refused path counts as a file, so that it is read and reported instead of skipped.
+        if self.within.as_ref().is_some_and(|within| within.resolve(path).is_err()) {
+            return Some(false);
+        }
         fs::metadata(path).ok().map(|found| found.is_dir())
     }
 
     fn entries(&self, path: &Path, target: &str) -> io::Result<Vec<Value>> {
-        jobfile::files::entries(path, target, |source| {
-            self.record(source);
-            Ok(())
-        })
+        jobfile::files::entries(path, target, |source| self.admit(source))
     }
 
     #[cfg(target_os = "linux")]
     fn folder_entries(&self, path: &Path, target: &str) -> io::Result<Vec<Value>> {
-        self.record(path);
+        self.admit(path)?;
         jobfile::files::entries_with_modes(path, target)
     }
 
     fn image(&self, path: &Path, target: &str, name: &str) -> io::Result<String> {
-        self.record(path);
+        self.admit(path)?;
         // The owners on other systems mean nothing to a container, and Docker Desktop hides them too.
         let name = if cfg!(target_os = "linux") { name.to_owned() } else { name.replace(folder::EXACT, "/") };
         let attributes = if folder::is_exact(&name) { Attributes::Exact } else { Attributes::Readable };

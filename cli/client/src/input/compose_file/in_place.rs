@@ -18,6 +18,7 @@ use jobtext::source::place_in;
 use ledger::stacks::NodeFolder;
 use model::error::ErrorCode;
 
+use super::within;
 use crate::{
     args::jobs::stack::ComposeOptions, failure::Failure, input::question::confirm, output::printable,
     session::Session,
@@ -47,7 +48,7 @@ impl Site {
         main: &Path,
         session: &Session,
     ) -> Result<Site, Failure> {
-        let here = source.asked_node.clone().filter(|_| session.is_local());
+        let here = source.asked_node.clone().filter(|_| session.is_local() && within::current().is_none());
         let remembered = source.folder.clone();
         let folder = match &here {
             _ if options.no_in_place => None,

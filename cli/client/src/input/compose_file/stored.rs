@@ -30,6 +30,7 @@ use super::{
     failure, image_names,
     in_place::Site,
     record::{Folders, Recorder, Recording},
+    within,
 };
 use crate::{
     args::jobs::run::OnChanges,
@@ -207,6 +208,7 @@ impl<'a> Converter<'a> {
         source.project.clone_from(&stack.project);
         source.profiles.clone_from(&self.input.profiles);
         source.folder.clone_from(&self.site.folder);
+        source.renames_builds = self.input.renames_builds;
         source.ignored.clone_from(&stack.ignored);
         source.recreated.clone_from(&self.input.recreated);
         source.named = self.input.files.iter().map(|path| self.folders.portable(path)).collect();
@@ -331,7 +333,7 @@ impl<'a> Converter<'a> {
         let release = self.source.has_releases.then(|| ReleaseInputs {
             stack: stack.name.clone(),
             read: Some(self.source.read),
-            commit: commit_of(&self.folders.main),
+            commit: request.options.commit.clone().or_else(|| commit_of(&self.folders.main)),
             source: Some(Source {
                 json: json!(source).to_string().into(),
                 builds: image_names(stack),
@@ -373,6 +375,10 @@ fn ask_to_keep() -> Result<bool, Failure> {
 
 /// Returns the commit that is checked out in a folder, if that is in a Git repository.
 fn commit_of(folder: &Path) -> Option<String> {
+    // A hostile folder can look like a repository, whose configuration git would obey.
+    if within::current().is_some() {
+        return None;
+    }
     let mut git = Command::new("git");
     let output = git
         .arg("-C")

@@ -10,6 +10,7 @@ use crate::{
     args::{Verb, jobs::targets::Name, short_forms::has_verb},
     commands::jobs::project,
     failure::Failure,
+    input::compose_file::within,
     os,
     output::printable,
 };
@@ -54,7 +55,7 @@ pub(crate) fn files_of_default_stack() -> Result<Vec<String>, Failure> {
 
 /// Returns the files that [`default_files`] would, but prints nothing.
 pub(crate) fn files_if_any() -> Option<Vec<String>> {
-    files_of_variable().or_else(|| {
+    files_within().or_else(files_of_variable).or_else(|| {
         let here = env::current_dir().ok()?;
         let file =
             nearest(&here).filter(|file| file.starts_with(&here) || os::have_same_owner(file, &here))?;
@@ -69,6 +70,15 @@ pub(crate) fn files_in(directory: &Path) -> Result<Vec<String>, Failure> {
     Ok(vec![file.ok_or_else(missing)?.display().to_string()])
 }
 
+/// Returns the Compose file at the top of the folder of `--within`. Its reader reports if it is missing.
+fn files_within() -> Option<Vec<String>> {
+    let root = &within::current()?.root;
+    let name = NAMES.into_iter().find(|name| root.join(name).symlink_metadata().is_ok());
+    let file = root.join(name.unwrap_or(NAMES[0]));
+    let here = env::current_dir().ok().filter(|here| here == root).unwrap_or_default();
+    Some(vec![file.strip_prefix(here).unwrap_or(&file).display().to_string()])
+}
+
 fn files_of_variable() -> Option<Vec<String>> {
     let files = env::var("COMPOSE_FILE").ok().filter(|files| !files.is_empty())?;
     Some(env::split_paths(&files).map(|file| file.display().to_string()).collect())
@@ -76,7 +86,7 @@ fn files_of_variable() -> Option<Vec<String>> {
 
 /// `advice` tells the user what to do if there is no file.
 fn find_files(advice: &str) -> Result<Vec<String>, Failure> {
-    if let Some(files) = files_of_variable() {
+    if let Some(files) = files_within().or_else(files_of_variable) {
         return Ok(files);
     }
     let here = env::current_dir().map_err(Failure::system("find the current directory"))?;
