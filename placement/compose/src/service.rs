@@ -458,7 +458,16 @@ impl<'a> Service<'a> {
                 project.refuse_unless_ignored(Ignorable { key: &format!("build.{key}"), risk }, refusal)?;
             }
         }
-        let known = ["context", "dockerfile", "dockerfile_inline", "target", "args", "secrets", "ssh", "additional_contexts"];
+        let known = [
+            "context",
+            "dockerfile",
+            "dockerfile_inline",
+            "target",
+            "args",
+            "secrets",
+            "ssh",
+            "additional_contexts",
+        ];
         project.note_unknown_keys("build", node, &known)?;
         let context = node.text_of("context")?.unwrap_or(".");
         let is_url = context.contains("://") || context.starts_with("git@");
@@ -468,7 +477,8 @@ impl<'a> Service<'a> {
             node.text_of("dockerfile")?.map(|file| if is_url { file.into() } else { context.join(file) });
         let inline = node.text_of("dockerfile_inline")?.map(str::to_owned);
         if inline.is_some() && (is_url || dockerfile.is_some()) {
-            let text = "`dockerfile_inline` cannot be combined with `dockerfile`, or with a URL as the context";
+            let text =
+                "`dockerfile_inline` cannot be combined with `dockerfile`, or with a URL as the context";
             return node.at.refuse(text, "remove one of them");
         }
         let arguments = node.get("args").map(|args| pairs(args, &project.variables)).transpose()?;
@@ -479,7 +489,8 @@ impl<'a> Service<'a> {
         // with and without the sources.
         let usual = ["Dockerfile", "Containerfile"].map(|name| context.join(name));
         let files = dockerfile.as_ref().map_or(&usual[..], std::slice::from_ref);
-        let is_missing = !is_url && inline.is_none() && files.iter().all(|file| project.disk.is_directory(file).is_none());
+        let is_missing =
+            !is_url && inline.is_none() && files.iter().all(|file| project.disk.is_directory(file).is_none());
         if is_missing && self.node.get("image").is_some() {
             let text = format!("there is no {}, so `image` is used as it is", files[0].display());
             project.note(&node.at, text);

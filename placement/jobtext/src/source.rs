@@ -34,7 +34,7 @@ pub struct Recorded {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub images_of: Option<String>,
     /// See [`Input::renames_builds`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub renames_builds: bool,
     pub profiles: Vec<String>,
     /// The keys that `--ignore` has left out.

@@ -9,7 +9,9 @@ touch source/Recipe
 cat > tools/docker <<'END'
 #!/bin/bash
 case $1 in
-    build) echo "$@" > root/arguments ;;
+    build)
+        echo "$@" > root/arguments
+        for word; do case $word in --file=* | --secret=*) cat "${word##*=}" >> root/arguments ;; esac; done ;;
     save) pack_image "${2#--output=}" "{$server}" ;;
 esac
 END
@@ -45,6 +47,8 @@ observe 'profiles' inside selected true
 observe 'profiles' prints 'no job' covey job process-unselected
 observe 'build.context build.dockerfile' inside built 'grep "file=source/Recipe .* source$" /arguments'
 observe 'build.target build.args' inside built 'grep "target=last --build-arg=COLOR=red" /arguments'
+observe 'build.dockerfile_inline' inside inline 'grep "FROM inline" /arguments'
+observe 'build.secrets[].source build.secrets[].target' inside inline 'grep id=token, /arguments && grep RAW= /arguments'
 
 covey stop process-app
 observe 'pre_stop[].command pre_stop[].working_dir pre_stop[].environment' logged app 'bye in /tmp'

@@ -1,5 +1,6 @@
 name: process
 include: [{ path: included.yaml }]
+secrets: { raw: { file: raw.env } }
 services:
   app:
     image: box:1
@@ -42,5 +43,7 @@ services:
   reader: { image: "box:1", stdin_open: true, command: "sh -c 'timeout 1 cat || echo still open; sleep 9999'" }
   selected: { image: "box:1", profiles: [selected] }
   unselected: { image: "box:1", profiles: [other] }
+  inline:
+    build: { dockerfile_inline: "FROM inline\n", secrets: [{ source: raw, target: token }] }
   built:
     build: { context: source, dockerfile: Recipe, target: last, args: { COLOR: red } }

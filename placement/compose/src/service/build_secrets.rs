@@ -44,7 +44,9 @@ pub(super) fn read(build: &Node, project: &mut Project<'_>) -> Result<BTreeMap<S
         };
         match value {
             Some(value) => _ = secrets.insert(id.to_owned(), value),
-            None => project.note(&item.at, format!("the build lacks `{name}`, whose file is on another machine")),
+            None => {
+                project.note(&item.at, format!("the build lacks `{name}`, whose file is on another machine"))
+            }
         }
     }
     Ok(secrets)

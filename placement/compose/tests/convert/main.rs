@@ -1,6 +1,7 @@
 //! Tests the conversion of Compose files into documents and messages.
 #![allow(clippy::unwrap_used)]
 
+mod builds;
 mod confinement;
 mod hooks;
 mod key_table;

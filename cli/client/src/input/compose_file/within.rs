@@ -127,15 +127,23 @@ mod tests {
     use compose::{Build, Facts, Input};
     use tempfile::TempDir;
 
-    use super::{
-        super::{context::Context, disk::RealDisk},
-        *,
+    use super::*;
+    use crate::{
+        input::compose_file::{context::Context, disk::RealDisk},
+        jobfile::readable::Readable,
     };
-    use crate::jobfile::readable::Readable;
 
     /// Each of these names something that must not be read.
-    const WAYS_OUT: [&str; 8] =
-        ["../key", "../missing", "./link", "./dangling", "./up/key", "./detour", "./.git/config", "./git/config"];
+    const WAYS_OUT: [&str; 8] = [
+        "../key",
+        "../missing",
+        "./link",
+        "./dangling",
+        "./up/key",
+        "./detour",
+        "./.git/config",
+        "./git/config",
+    ];
 
     fn repository() -> (TempDir, Within) {
         let home = tempfile::tempdir().unwrap();
@@ -168,8 +176,12 @@ mod tests {
         fs::write(&file, text).unwrap();
         let mut disk = RealDisk::new(Readable::new(&within.root, &[]));
         disk.within = Some(within.clone());
-        let input =
-            Input { files: vec![file], directory: "shop".into(), env_files: env_files.into(), ..Input::default() };
+        let input = Input {
+            files: vec![file],
+            directory: "shop".into(),
+            env_files: env_files.into(),
+            ..Input::default()
+        };
         match compose::convert(&input, &disk, &Facts::default()) {
             Ok(stack) => stack.jobs[0].document.to_string(),
             Err(errors) => errors[0].text.clone(),
@@ -199,7 +211,9 @@ mod tests {
                 assert!(is_refusal(&result), "{text} with {path}: {result}");
             }
         }
-        let mount = |path| convert(&within, &format!("services: {{a: {{image: i, volumes: ['{path}:/a:ro']}}}}"), &[]);
+        let mount = |path| {
+            convert(&within, &format!("services: {{a: {{image: i, volumes: ['{path}:/a:ro']}}}}"), &[])
+        };
         assert!(mount("./inner").contains("A=1"));
         assert!(mount("./site").contains("files.invalid"), "a link is sent as a link, in an image");
         assert!(mount("./").contains("it contains .git"));

@@ -47,8 +47,8 @@ impl Ignored {
         let last = self.expressions.matches(directory).into_iter().max().unwrap_or(0);
         self.rules.iter().skip(last).filter(|rule| rule.is_exception).any(|rule| {
             let literal = rule.pattern.split(WILDCARDS).next().unwrap_or_default();
-            let is_deeper =
-                rule.pattern.contains("**") || rule.pattern.matches('/').count() >= prefix.matches('/').count();
+            let is_deeper = rule.pattern.contains("**")
+                || rule.pattern.matches('/').count() >= prefix.matches('/').count();
             is_deeper && (literal.starts_with(&prefix) || prefix.starts_with(literal))
         })
     }
@@ -74,7 +74,8 @@ fn expression(pattern: &str) -> String {
             }
             '*' => text.push_str("[^/]*"),
             '?' => text.push_str("[^/]"),
-            '[' | ']' | '^' | '-' => text.push(next),
+            '^' if text.ends_with('[') => text.push(next),
+            '[' | ']' | '-' => text.push(next),
             '\\' => text.push_str(&regex::escape(&chars.next().unwrap_or(next).to_string())),
             other => text.push_str(&regex::escape(&other.to_string())),
         }
@@ -112,6 +113,9 @@ mod tests {
     #[test]
     fn an_ignored_directory_is_searched_only_if_an_exception_can_match_in_it() {
         let parsed = Ignored::parse("*\n!*.md\n!src/*/main").unwrap();
-        assert_eq!(["src", "src/a", "data"].map(|name| parsed.may_have_exceptions(name)), [true, true, false]);
+        assert_eq!(
+            ["src", "src/a", "data"].map(|name| parsed.may_have_exceptions(name)),
+            [true, true, false]
+        );
     }
 }
