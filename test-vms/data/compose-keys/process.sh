@@ -11,7 +11,12 @@ cat > tools/docker <<'END'
 case $1 in
     build)
         echo "$@" > root/arguments
-        for word; do case $word in --file=* | --secret=*) cat "${word##*=}" >> root/arguments ;; esac; done ;;
+        for word; do
+            case $word in
+                --file=*) cat "${word##*=}" ;;
+                --secret=*) printenv "${word##*=}" ;;
+            esac
+        done >> root/arguments ;;
     save) pack_image "${2#--output=}" "{$server}" ;;
 esac
 END

@@ -12,6 +12,7 @@ use crate::{
         Run, Verb,
         compose::Call,
         jobs::{
+            stack::Builder,
             targets::{Name, Targets},
             up::Up,
         },
@@ -178,6 +179,8 @@ pub(crate) async fn up(args: Up, session: &Session) -> Result<(), Failure> {
 pub(crate) fn into_run(mut args: Up) -> Result<Run, Failure> {
     if let Some(folder) = &args.within {
         within::enter(folder, &args.compose.env_file).map_err(Failure::file("read", folder))?;
+        // A local builder would read the disk itself.
+        args.compose.builder = Some(Builder::Cell);
     }
     let is_yaml = |word: &String| word.ends_with(".yaml") || word.ends_with(".yml");
     let has_project = args.file.iter().chain(&args.words).any(is_yaml) || files_if_any().is_some();
