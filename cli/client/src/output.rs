@@ -15,6 +15,7 @@ pub(crate) mod sources;
 pub(crate) mod stacks;
 mod table;
 pub(crate) mod tasks;
+pub(crate) mod terminal_filter;
 mod units;
 pub(crate) mod volumes;
 

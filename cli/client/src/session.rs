@@ -1,6 +1,7 @@
 //! Sends requests to an agent, retrying them across agent restarts and node failures.
 
 pub(crate) mod push;
+pub(crate) mod stream;
 
 use std::{
     cell::{Cell, RefCell},

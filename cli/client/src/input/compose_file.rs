@@ -3,6 +3,7 @@
 
 mod architecture;
 pub(crate) mod context;
+mod build;
 mod disk;
 mod in_place;
 mod record;
@@ -12,9 +13,8 @@ pub(crate) mod within;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    env, io,
-    path::{self, Path, PathBuf},
-    process::{Command, Stdio},
+    env,
+    path::{self, PathBuf},
 };
 
 use api::{
@@ -27,7 +27,7 @@ use api::{
         volumes::Volumes,
     },
 };
-use compose::{Build, Facts, HeldVolume, ImageFacts, Input, Job, Message, OtherJob, Predecessor, Stack};
+use compose::{Facts, HeldVolume, ImageFacts, Input, Job, Message, OtherJob, Predecessor, Stack};
 use futures_util::{StreamExt as _, stream};
 use jobtext::stack::{check, check_names, error_at, held_volumes, located};
 use ledger::Origin;
@@ -35,6 +35,7 @@ use model::job::stack::STACK_LABEL;
 use serde_json::Value;
 
 use self::{
+    build::{build_images, image_names, note_skipped_builds},
     disk::RealDisk,
     stored::{Converter, Finished},
 };
@@ -46,10 +47,7 @@ use crate::{
     failure::Failure,
     jobfile::{self, DocumentOverride, JobFile, JobFileError, readable::Readable},
     output::{current_user, printable},
-    session::{
-        Session,
-        push::{self, Archive, engine::with_tag},
-    },
+    session::Session,
 };
 
 /// How many images are looked up at a time.
@@ -231,7 +229,7 @@ pub(crate) async fn read(
             }
             if is_first {
                 if purpose == Purpose::Run {
-                    build_images(&draft, request.options, session).await?;
+                    build_images(&draft, request, session).await?;
                 }
                 pull_images(&draft, purpose, session).await?;
             }
@@ -450,130 +448,4 @@ async fn describe_images(
 
 fn failure(errors: Vec<Message>) -> Failure {
     Failure::Configuration(located(errors))
-}
-
-// Implements `build:`. A local image builder writes an archive, which is then pushed to the cell.
-
-/// The supported builders, each with the arguments of a command that tests whether it is usable.
-const BUILDERS: [(&str, &[&str]); 3] =
-    [("docker", &["info"]), ("podman", &["info"]), ("buildctl", &["debug", "workers"])];
-
-/// Returns the images of all services with `build`.
-fn image_names(stack: &Stack) -> BTreeSet<String> {
-    stack.jobs.iter().filter(|job| job.build.is_some()).map(|job| job.image.clone()).collect()
-}
-
-/// Tells the user that a preview builds nothing. Returns the images that have never been built, which must not be
-/// looked up in a registry.
-async fn note_skipped_builds(stack: &Stack, session: &Session) -> BTreeSet<String> {
-    let names = image_names(stack);
-    let mut unbuilt = BTreeSet::new();
-    if names.is_empty() {
-        return unbuilt;
-    }
-    // Without the list, the lookup of each image reports what is wrong.
-    let Ok(stored) = session.read(calls::ListImages {}).await else { return unbuilt };
-    for name in names {
-        let tagged = with_tag(&name);
-        // The cell may store the name with another prefix, such as the user's.
-        let last_part = tagged.rsplit('/').next();
-        if stored.items.iter().any(|image| image.reference.rsplit('/').next() == last_part) {
-            say!("note: only `covey run` builds {} again", printable(&name));
-        } else {
-            say!("note: {} is not built yet, so its ports and volumes are missing here", printable(&name));
-            unbuilt.insert(name);
-        }
-    }
-    unbuilt
-}
-
-fn note_unbuilt(stack: &Stack, why: &str) {
-    for image in image_names(stack) {
-        say!("note: using the image {} without building it, because {why}", printable(&image));
-    }
-}
-
-/// Builds and loads the images of all services with `build`.
-async fn build_images(stack: &Stack, options: &ComposeOptions, session: &Session) -> Result<(), Failure> {
-    let mut builds: Vec<(&Job, &Build)> =
-        stack.jobs.iter().filter_map(|job| Some((job, job.build.as_ref()?))).collect();
-    builds.sort_by_key(|(job, _)| &job.image);
-    builds.dedup_by_key(|(job, build)| (job.image.clone(), build.clone()));
-    if builds.is_empty() || options.no_build {
-        note_unbuilt(stack, "--no-build is set");
-        return Ok(());
-    }
-    let failed = |job: &Job, why: String, hint: &str| {
-        let message = format!("cannot build the image {}: {why}", job.image);
-        Failure::from(error_at(job.place_of_image(), message, Some(hint.to_owned())))
-    };
-    let way = "or push the image to a registry, and replace `build` by `image`";
-    let works = |(program, args): &(&str, &[&str])| {
-        let quiet = Command::new(program).args(*args).stdin(Stdio::null()).output();
-        quiet.is_ok_and(|output| output.status.success())
-    };
-    let Some((builder, _)) = BUILDERS.into_iter().find(works) else {
-        let why = "neither docker, podman nor buildctl works on this machine";
-        if let Some((job, _)) = builds.iter().find(|(job, _)| !job.names_image) {
-            return Err(failed(job, why.to_owned(), &format!("install one and start its daemon, {way}")));
-        }
-        note_unbuilt(stack, why);
-        return Ok(());
-    };
-    let of_cell = architecture::of_cell(session).await?;
-    for (job, build) in builds {
-        let platform =
-            format!("linux/{}", architecture::required_by(&job.document).unwrap_or(of_cell).name());
-        say!("building {} with {builder} for {platform}", printable(&job.image));
-        let scratch = tempfile::tempdir().map_err(Failure::system("create a temporary directory"))?;
-        let archive = scratch.path().join("image.tar").display().to_string();
-        for args in steps(builder, build, &with_tag(&job.image), &platform, &archive) {
-            // Redirect the builder's output to stderr, because stdout is reserved for covey's result.
-            let status = Command::new(builder).args(args).stdin(Stdio::null()).stdout(io::stderr()).status();
-            let why = match status {
-                Ok(status) if status.success() => continue,
-                Ok(status) => format!("{builder} ended with {status}"),
-                Err(why) => format!("{builder} did not start: {why}"),
-            };
-            return Err(failed(job, why, "its output is above; nothing was started"));
-        }
-        let archive = Archive::open(Path::new(&archive)).map_err(Failure::system("read the built image"))?;
-        // The open file stays readable, and an interrupted push then leaves nothing on the disk.
-        drop(scratch);
-        push::send(&archive, &job.image, session).await?;
-    }
-    Ok(())
-}
-
-/// Returns the arguments for each invocation of the builder.
-fn steps(builder: &str, build: &Build, image: &str, platform: &str, archive: &str) -> Vec<Vec<String>> {
-    let context = build.context.display().to_string();
-    let mut args = vec!["build".to_owned()];
-    let arguments = build.arguments.iter().map(|(name, value)| format!("{name}={value}"));
-    if builder == "buildctl" {
-        args.extend(["--frontend=dockerfile.v0".to_owned(), format!("--output=type=oci,dest={archive}")]);
-        args.push(format!("--opt=platform={platform}"));
-        if build.is_url {
-            args.push(format!("--opt=context={context}"));
-            args.extend(build.dockerfile.iter().map(|file| format!("--opt=filename={}", file.display())));
-        } else {
-            let file = build.dockerfile.clone().unwrap_or_else(|| build.context.join("Dockerfile"));
-            let directory = file.parent().filter(|path| *path != Path::new("")).unwrap_or(Path::new("."));
-            args.extend([
-                format!("--local=context={context}"),
-                format!("--local=dockerfile={}", directory.display()),
-                format!("--opt=filename={}", file.file_name().unwrap_or_default().display()),
-            ]);
-        }
-        args.extend(build.target.iter().map(|target| format!("--opt=target={target}")));
-        args.extend(arguments.map(|argument| format!("--opt=build-arg:{argument}")));
-        return vec![args];
-    }
-    args.push(format!("--tag={image}"));
-    args.push(format!("--platform={platform}"));
-    args.extend(build.dockerfile.iter().map(|file| format!("--file={}", file.display())));
-    args.extend(build.target.iter().map(|target| format!("--target={target}")));
-    args.extend(arguments.map(|argument| format!("--build-arg={argument}")));
-    args.extend(["--".to_owned(), context]);
-    vec![args, vec!["save".to_owned(), format!("--output={archive}"), image.to_owned()]]
 }

@@ -3,12 +3,15 @@
 pub(crate) use std::os::fd::AsRawFd as Stream;
 use std::{
     fs::{DirBuilder, File, Metadata},
-    io,
+    io, mem,
     os::{
         fd::AsFd as _,
         unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _},
     },
     path::{Path, PathBuf},
+    ptr,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
 };
 
 use gossip::parts::TerminalSize;
@@ -20,6 +23,50 @@ use tokio::process::Command;
 pub(crate) use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{Input, variable};
+
+static IS_TERMINATED: AtomicBool = AtomicBool::new(false);
+const TERMINATION_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Catches the signals that end a command, until it is dropped. Tokio's handlers would stay for the rest of the command.
+pub(crate) struct Termination {
+    previous: Vec<(libc::c_int, libc::sigaction)>,
+}
+
+impl Termination {
+    pub(crate) fn catch() -> Self {
+        extern "C" fn note(_: libc::c_int) {
+            IS_TERMINATED.store(true, Ordering::Relaxed);
+        }
+        let replace = |number: libc::c_int| {
+            // SAFETY: zeros are a valid `sigaction`, both pointers are valid, and the handler only stores an atomic.
+            unsafe {
+                let mut action: libc::sigaction = mem::zeroed();
+                let mut previous = action;
+                action.sa_sigaction = note as *const () as libc::sighandler_t;
+                action.sa_flags = libc::SA_RESTART;
+                libc::sigaction(number, &raw const action, &raw mut previous);
+                (number, previous)
+            }
+        };
+        Termination { previous: [libc::SIGHUP, libc::SIGINT, libc::SIGTERM].map(replace).to_vec() }
+    }
+
+    /// Returns once a signal has arrived.
+    pub(crate) async fn requested(&self) {
+        while !IS_TERMINATED.load(Ordering::Relaxed) {
+            tokio::time::sleep(TERMINATION_INTERVAL).await;
+        }
+    }
+}
+
+impl Drop for Termination {
+    fn drop(&mut self) {
+        for (number, action) in &self.previous {
+            // SAFETY: the system has returned this action for this signal.
+            unsafe { libc::sigaction(*number, action, ptr::null_mut()) };
+        }
+    }
+}
 
 /// Returns `None` if `stream` is not a terminal. A terminal may report a size of zero.
 pub(crate) fn terminal_size(stream: &impl Stream) -> Option<TerminalSize> {

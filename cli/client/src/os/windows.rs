@@ -28,6 +28,23 @@ use super::{Input, variable};
 /// How often the size of the console is checked. Its changes are reported only among the keys.
 const RESIZE_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Catches Ctrl-C until it is dropped.
+pub(crate) struct Termination(tokio::sync::Mutex<Option<CtrlC>>);
+
+impl Termination {
+    pub(crate) fn catch() -> Self {
+        Termination(tokio::sync::Mutex::new(ctrl_c().ok()))
+    }
+
+    /// Returns once Ctrl-C has been pressed.
+    pub(crate) async fn requested(&self) {
+        match self.0.lock().await.as_mut() {
+            Some(presses) => presses.recv().await.unwrap_or_default(),
+            None => std::future::pending().await,
+        }
+    }
+}
+
 /// Names the console event that is closest to a Unix signal.
 pub(crate) struct SignalKind(fn() -> io::Result<Signal>);
 

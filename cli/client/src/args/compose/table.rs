@@ -86,7 +86,7 @@ pub(super) const VERBS: &[Verb] = &[
         command: "up --wait",
         operands: Services,
         options: &[
-            ("--no-deps --remove-orphans --scale= --pull= --no-build --force-recreate", Keep),
+            ("--no-deps --remove-orphans --scale= --pull= --no-build --builder= --force-recreate", Keep),
             (
                 "--in-place --no-in-place -y|--yes --ignore= --overwrite --keep-changes --again --owner= --message=",
                 Keep,
@@ -224,7 +224,8 @@ pub(super) const VERBS: &[Verb] = &[
         operands: Services,
         options: &[
             ("-q|--quiet --with-dependencies --force-rm --parallel", Ignore),
-            ("--no-cache --pull --build-arg= --builder= --ssh= -m|--memory= --push --check --print", BUILDER),
+            ("--builder=", Keep),
+            ("--no-cache --pull --build-arg= --ssh= -m|--memory= --push --check --print", BUILDER),
         ],
     },
     Verb {

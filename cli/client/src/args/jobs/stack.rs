@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use api::JobName;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 use super::{follow::Follow, wait_options::effect_options};
 use crate::args::values::names::parse_job;
@@ -40,6 +40,9 @@ pub(crate) struct ComposeOptions {
     /// Build no images: use each service's `image`, or its previous build
     #[arg(long, help_heading = "Compose files")]
     pub(crate) no_build: bool,
+    /// Where to build images [default: local if this machine has a builder, else cell]
+    #[arg(long, value_name = "WHERE", help_heading = "Compose files")]
+    pub(crate) builder: Option<Builder>,
     /// Replace the containers even if nothing has changed, so that they get fresh files
     #[arg(long, help_heading = "Compose files")]
     pub(crate) force_recreate: bool,
@@ -49,6 +52,13 @@ pub(crate) struct ComposeOptions {
     /// Read variables from this file instead of .env; may be repeated
     #[arg(long, value_name = "FILE", help_heading = "Compose files")]
     pub(crate) env_file: Vec<PathBuf>,
+}
+
+/// Where images are built.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Builder {
+    Local,
+    Cell,
 }
 
 /// How to convert Compose files for a copy of a stack.
@@ -72,6 +82,7 @@ impl ComposeOptions {
         let has_site = self.in_place || self.no_in_place;
         has_choices
             || has_site
+            || self.builder.is_some()
             || self.stack.is_some()
             || !self.profile.is_empty()
             || !self.env_file.is_empty()

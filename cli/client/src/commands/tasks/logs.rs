@@ -6,7 +6,6 @@ mod follower;
 mod live;
 mod printer;
 mod sources;
-mod terminal_filter;
 mod timeline;
 
 use std::cell::RefCell;

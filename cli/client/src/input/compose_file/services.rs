@@ -126,7 +126,7 @@ pub(crate) async fn run_step(step: Step, request: &Request<'_>, session: &Sessio
         Step::Pull => pull_images(&stack, Purpose::Run, session).await?,
         Step::Build => {
             note_outside_paths(&stack, &disk);
-            build_images(&stack, request.options, session).await?;
+            build_images(&stack, request, session).await?;
         }
         Step::Images => items.extend(stack.jobs.into_iter().map(|job| job.image)),
         Step::Services => {

@@ -14,13 +14,12 @@ use serde_json::json;
 
 use super::{
     Collected,
-    terminal_filter::TerminalFilter,
     timeline::{self, Piece, Timeline},
 };
 use crate::{
     args::values::names::TaskName,
     failure::Failure,
-    output::{Output, current_user, printable, write_now},
+    output::{Output, current_user, printable, terminal_filter::TerminalFilter, write_now},
 };
 
 /// An unfinished line is flushed at this many bytes, so that a program that writes no newlines cannot exhaust

@@ -11,14 +11,14 @@ const REPLACEMENT: &[u8] = "\u{fffd}".as_bytes();
 /// Lets through text, colours and codes that redraw the current line (SGR and EL in ECMA-48), and replaces
 /// all other control characters.
 #[derive(Default)]
-pub(super) struct TerminalFilter {
+pub(crate) struct TerminalFilter {
     /// The start of a sequence or character that is still too incomplete to classify.
     held: Vec<u8>,
 }
 
 impl TerminalFilter {
     /// Filters the next bytes of a stream, and returns what is safe to show.
-    pub(super) fn pass(&mut self, bytes: &[u8]) -> Vec<u8> {
+    pub(crate) fn pass(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut shown = Vec::with_capacity(bytes.len());
         bytes.iter().for_each(|byte| self.push(*byte, &mut shown));
         shown
