@@ -108,7 +108,13 @@ fn the_checks_of_tags_keep_their_format() {
         ("b:1".to_owned(), TagOutcome::Released),
         ("c:1".to_owned(), TagOutcome::Failed { text: "no route".into() }),
     ];
-    frozen("tag_entries", &[Command::CheckTags { stack: stack_key(), outcomes: outcomes.into() }]);
+    frozen(
+        "tag_entries",
+        &[Command::CheckTags {
+            stack: JobKey { owner: "ann".into(), name: "shop".into() },
+            outcomes: outcomes.into(),
+        }],
+    );
 }
 
 #[test]

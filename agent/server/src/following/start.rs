@@ -79,6 +79,7 @@ pub(super) async fn propose_as_cell(cx: &Context<'_>, command: Command) -> Resul
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use model::job::Job;
 
     use super::*;

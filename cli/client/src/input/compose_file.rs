@@ -2,8 +2,8 @@
 //! queries the cell and builds images.
 
 mod architecture;
-pub(crate) mod context;
 mod build;
+pub(crate) mod context;
 mod disk;
 mod in_place;
 mod record;
