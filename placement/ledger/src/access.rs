@@ -51,12 +51,12 @@ use self::{
     api_tokens::revoked,
     entering::{links, rights_inside},
     grants::{BAND, covered, is_right, known_rights, reaches_other_owners},
-    stack_limit::FOLLOWER_SUFFIX,
 };
 use crate::{
     Answer, Command, JobRecord, Ledger, ROOT, Role, VolumeRecord,
     answer::{CHANGED, UNCHANGED},
     context::Context,
+    followed::FOLLOWER_SUFFIX,
     wording::excerpt,
 };
 

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Follows the stack's name in the name of its follower.
+pub const FOLLOWER_SUFFIX: &str = "-covey-follow";
 /// Maximum length of a repository's URL, a file's path and a branch's name, in bytes.
 pub const MAX_GIT_NAME: usize = 512;
 /// Maximum length of a key or of a text in a report, in bytes.

@@ -28,7 +28,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    following::{FOLLOWER_SUFFIX, FollowStep, NewFollowing, credential_of, follower_of},
+    following::{FollowStep, NewFollowing, credential_of, follower_of},
     progress::{ReleaseStep, dependencies},
     restore::StackPiece,
     tags::{FollowedTag, TagOutcome, TagRecord, TagTrouble, TagVerdict},
@@ -38,8 +38,8 @@ use crate::{
 };
 pub use crate::{
     followed::{
-        Attempt, FailedCommit, Followed, Following, MAX_FOLLOW_ITEMS, MAX_GIT_NAME, MAX_LISTED_BRANCHES,
-        MAX_REPORT_TEXT, Previews, Report, Tried, Trouble,
+        Attempt, FOLLOWER_SUFFIX, FailedCommit, Followed, Following, MAX_FOLLOW_ITEMS, MAX_GIT_NAME,
+        MAX_LISTED_BRANCHES, MAX_REPORT_TEXT, Previews, Report, Tried, Trouble,
     },
     jobs::update::Failure,
     new_release::{Edit, NewRelease, NewSecret, NodeFolder, ReleaseKind, Source},

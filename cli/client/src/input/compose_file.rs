@@ -31,7 +31,7 @@ use compose::{Facts, HeldVolume, ImageFacts, Input, Job, Message, OtherJob, Pred
 use futures_util::{StreamExt as _, stream};
 use jobtext::stack::{check, check_names, error_at, held_volumes, located};
 use ledger::Origin;
-use model::job::stack::STACK_LABEL;
+use model::{error::ErrorCode, job::stack::STACK_LABEL};
 use serde_json::Value;
 
 use self::{
@@ -396,6 +396,7 @@ async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Resu
         say!("pulling {}", printable(image));
         let pulled = session.ask_with_bar(calls::PullImage { reference: image.clone() }).await;
         if let Err(Failure::Refused(why)) = pulled {
+            check_registry(image, session).await?;
             let message = format!("cannot pull the image: {}", why.message);
             return Err(error_at(job.place_of_image(), message, why.hint).into());
         }
@@ -431,6 +432,7 @@ async fn describe_images(
                 all.insert(image, ImageFacts { ports, volumes });
             }
             (Err(Failure::Refused(why)), Purpose::Run) => {
+                check_registry(&image, session).await?;
                 errors.push(error_at(&place, why.message, why.hint))
             }
             (Err(why), Purpose::Run) => return Err(why),
@@ -444,6 +446,18 @@ async fn describe_images(
         }
     }
     if errors.is_empty() { Ok(all) } else { Err(Failure::Configuration(errors)) }
+}
+
+/// Fails if a follower lacks an image because the registry is unreachable. The error's code then keeps the follower
+/// from blaming the commit.
+async fn check_registry(image: &str, session: &Session) -> Result<(), Failure> {
+    if within::current().is_none() {
+        return Ok(());
+    }
+    match session.ask(calls::PullImage { reference: image.to_owned() }).await {
+        Err(Failure::Refused(why)) if why.code == ErrorCode::Unreachable => Err(why.into()),
+        _ => Ok(()),
+    }
 }
 
 fn failure(errors: Vec<Message>) -> Failure {

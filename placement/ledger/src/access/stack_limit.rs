@@ -9,10 +9,9 @@ use model::{
 };
 
 use super::grants::reaches_other_owners;
-use crate::{Ledger, level::LEVEL_2_1, stack_copy::name_in_copy, wording::excerpt};
-
-/// Follows the stack's name in the name of the job that follows its repository.
-pub(super) const FOLLOWER_SUFFIX: &str = "-covey-follow";
+use crate::{
+    Ledger, followed::FOLLOWER_SUFFIX, level::LEVEL_2_1, stack_copy::name_in_copy, wording::excerpt,
+};
 
 /// Precedes the job's name in the images that carry the large files of a Compose service.
 const FILES_IMAGE_PREFIX: &str = "files.invalid/";

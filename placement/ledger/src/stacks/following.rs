@@ -6,15 +6,13 @@ use model::{error::Refusal, ids::JobKey};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Attempt, FailedCommit, Following, NewSecret, Report, StackKey, Tried, Trouble};
+use super::{Attempt, FOLLOWER_SUFFIX, FailedCommit, Following, NewSecret, Report, StackKey, Tried, Trouble};
 use crate::{
     Answer, Ledger, SecretKey, Submission, Submissions,
     answer::{CHANGED, UNCHANGED},
     context::Context,
 };
 
-/// Follows the stack's name in the name of its follower.
-pub const FOLLOWER_SUFFIX: &str = "-covey-follow";
 /// The bytes that are charged for a followed stack. Reports cannot fail, so this covers the largest record.
 const FOLLOWING_BYTES: u64 = 64 << 10;
 

@@ -11,6 +11,7 @@ use compose::{Build, Job, Stack};
 use jobtext::stack::error_at;
 use model::{error::ErrorCode, image::Architecture};
 
+use self::cell::Outcome;
 use super::{Request, architecture};
 use crate::{
     args::jobs::stack::Builder,
@@ -107,13 +108,15 @@ pub(super) async fn build_images(
     }
     let name = JobName { owner: request.owner.cloned(), name: stack.name.clone() };
     let may_skip = chosen.is_none() && all.iter().all(|wanted| wanted.job.names_image);
-    match Box::pin(cell::build(&name, &all, session)).await {
-        Err(Failure::Refused(refusal))
-            if may_skip && matches!(refusal.code, ErrorCode::Denied | ErrorCode::Unsupported) =>
-        {
-            note_unbuilt(stack, &format!("{why}, and the cell refuses: {}", printable(&refusal.message)));
+    match Box::pin(cell::build(&name, &all, session)).await? {
+        Outcome::Built => Ok(()),
+        Outcome::NotStarted(refusal) if may_skip => {
+            note_unbuilt(
+                stack,
+                &format!("{why}, and the cell cannot build: {}", printable(&refusal.message)),
+            );
             Ok(())
         }
-        done => done,
+        Outcome::NotStarted(refusal) => Err(refusal.into()),
     }
 }

@@ -6,7 +6,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::{JobName, calls};
 use indicatif::HumanBytes;
-use model::{error::ErrorCode, image::Architecture};
+use model::{
+    error::{ErrorCode, Refusal},
+    image::Architecture,
+};
 use oci_image::{digest::Digest, reference::Reference};
 use tokio::time::sleep;
 
@@ -15,7 +18,10 @@ use super::{
     task::{Task, missing_image, succeeded},
 };
 use crate::{
-    failure::Failure, input::compose_file::context::Context, os::Termination, output::printable,
+    failure::Failure,
+    input::compose_file::{check_registry, context::Context},
+    os::Termination,
+    output::printable,
     session::Session,
 };
 
@@ -31,7 +37,17 @@ struct Image<'a> {
     context: Arc<Context>,
 }
 
-pub(super) async fn build(stack: &JobName, all: &[Wanted<'_>], session: &Session) -> Result<(), Failure> {
+pub(super) enum Outcome {
+    Built,
+    /// The cell has refused to start a build, for example because it cannot get the builder's image.
+    NotStarted(Refusal),
+}
+
+pub(super) async fn build(
+    stack: &JobName,
+    all: &[Wanted<'_>],
+    session: &Session,
+) -> Result<Outcome, Failure> {
     for architecture in Architecture::ALL {
         let mut images = Vec::new();
         for wanted in all.iter().filter(|wanted| wanted.architecture == architecture) {
@@ -42,7 +58,10 @@ pub(super) async fn build(stack: &JobName, all: &[Wanted<'_>], session: &Session
             continue;
         }
         let termination = Termination::catch();
-        let task = start(stack, architecture, &termination, session).await?;
+        let task = match start(stack, architecture, &termination, session).await {
+            Err(Failure::Refused(refusal)) => return Ok(Outcome::NotStarted(refusal)),
+            started => started?,
+        };
         let done = tokio::select! {
             biased;
             () = termination.requested() => Err(cancelled()),
@@ -54,7 +73,7 @@ pub(super) async fn build(stack: &JobName, all: &[Wanted<'_>], session: &Session
         task.remove().await;
         done?;
     }
-    Ok(())
+    Ok(Outcome::Built)
 }
 
 fn cancelled() -> Failure {
@@ -209,7 +228,10 @@ impl Image<'_> {
         say!("fetching the base image {}", printable(base));
         let call = calls::SupplyImage { job: task.job.clone(), reference: base.to_owned() };
         let supplied = match task.session.ask_with_bar(call).await {
-            Err(Failure::Refused(why)) => return Err(self.wanted.failed(&why.message, why.hint.as_deref())),
+            Err(Failure::Refused(why)) => {
+                check_registry(base, task.session).await?;
+                return Err(self.wanted.failed(&why.message, why.hint.as_deref()));
+            }
             answer => answer?,
         };
         let tag = tag_for(current.as_deref().or(supplied["digest"].as_str()).unwrap_or_default());
