@@ -127,6 +127,7 @@ test: test-programs
 # The tests that are marked as slow, with the optimised binary. NAME selects some of them.
 test-slow: build test-programs
 	$(needs) fresh
+	$(needs) ship
 	@filter=$$($(SKIPPED) --slow); \
 	  COVEY=$(COVEY) $(NEXTEST) --tests --profile long --run-ignored only -E "$$filter" $(NAME)
 

@@ -40,7 +40,7 @@ def kind(name, *, cause, fix, hosts=1, lab_options=(), config="", warnings=()):
 
 
 def tested_by(name, *, cause, fix, test, warnings=()):
-    """`test` is `PATH.rs::FUNCTION`, or a script for a state machine, from the root of the repository.
+    """`test` is `PATH.rs::FUNCTION`, a script for a state machine, or `test-vms/ship/run.py`, from the root of the repository.
 
     It plants the fault, follows the fix and sees the problem go away.
     """

@@ -13,6 +13,7 @@ mod login;
 mod nfs;
 mod package;
 mod scenarios;
+mod ship;
 mod signed;
 mod simulate;
 mod stock_images;
