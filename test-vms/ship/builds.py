@@ -133,7 +133,7 @@ def dockerfile_features(world):
 def failed_and_interrupted_builds(world):
     world.enable_builds()
     world.write("shop", {"compose.yaml": COMPOSE, "Dockerfile": "FROM base:lab\nRUN echo broken-$((6 * 7)); exit 3\n"})
-    says(world.refused("up --wait", "shop"), r"broken-42.*error: .*cannot build the image .*RUN echo broken")
+    says(world.refused("up --wait", "shop"), r"broken-42.*compose.yaml:3:5: cannot build the image .*RUN echo broken")
     same(world.jobs(), set())
 
     def start_slow_build(seconds):

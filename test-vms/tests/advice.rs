@@ -59,7 +59,9 @@ fn exists(test: &str) -> bool {
         Some((file, function)) => {
             fs::read_to_string(in_repository(file)).is_ok_and(|text| text.contains(&format!("{function}()")))
         }
-        None => (test.contains("/scripts/") || test == "test-vms/ship/run.py") && in_repository(test).is_file(),
+        None => {
+            (test.contains("/scripts/") || test == "test-vms/ship/run.py") && in_repository(test).is_file()
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use api::{
 };
 use compose::Outline;
 use ledger::stacks::{ReleaseState, rehearsal_prefix};
-use model::error::ErrorCode;
+use model::{error::ErrorCode, job::builder};
 use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
@@ -165,14 +165,17 @@ async fn prepare_for_copy(args: &Run, copy: &JobName, session: &Session) -> Resu
     Ok(prepared)
 }
 
-/// Whether a stack has jobs or volumes.
+/// Whether a stack has jobs or volumes, apart from its build.
 async fn exists(stack: &JobName, session: &Session) -> Result<bool, Failure> {
     let key = stack.key(current_user());
     let is_it = |owner: &str, name: Option<&String>| key.owner == owner && name == Some(&stack.name);
+    let build = builder::name(&stack.name);
     let jobs = session.read(calls::ListJobs {}).await?.items;
     let held = session.read(calls::ListVolumes {}).await?.items;
-    Ok(jobs.iter().any(|job| is_it(&job.owner, job.stack.as_ref()))
-        || held.iter().any(|item| is_it(&item.volumes.owner, item.stack.as_ref())))
+    Ok(jobs.iter().any(|job| job.name != build && is_it(&job.owner, job.stack.as_ref()))
+        || held
+            .iter()
+            .any(|item| item.volumes.job != build && is_it(&item.volumes.owner, item.stack.as_ref())))
 }
 
 /// Returns why a rehearsal could show nothing. In case of doubt, there is no such reason.

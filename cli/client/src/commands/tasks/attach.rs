@@ -5,7 +5,7 @@ pub(crate) mod exec;
 pub(crate) mod terminal;
 
 use std::{
-    io::{self, ErrorKind},
+    io::ErrorKind,
     net::{Ipv4Addr, SocketAddr},
     pin::pin,
     time::Duration,
