@@ -126,10 +126,8 @@ def hostile_paths(world):
         "secret": secret({"file": KEY_FILE}),
         "secret above": secret({"file": "../" * 8 + KEY_FILE[1:]}),
         "secret by a link": secret({"file": "link"}),
-        "mount": ({"volumes": [f"{KEY_FILE}:/loot:ro"]}, {}),
         "mount by a link": ({"volumes": ["./folder:/loot:ro"]}, {}),
         "mount of the parent": ({"volumes": ["..:/loot:ro"]}, {}),
-        "folder of the node": ({"volumes": ["/srv/node:/loot"]}, {}),
         "include": ({}, {"include": [KEY_FILE]}),
         "extends": ({"extends": {"file": "link", "service": "a"}}, {}),
         "context": ({"build": {"context": "/run/secrets", "dockerfile_inline": inline}}, {}),
@@ -145,6 +143,9 @@ def hostile_rights(world):
     """covey may refuse these files, or run them without what they ask for."""
     node = {"driver_opts": {"type": "none", "o": "bind", "device": "/srv/node"}}
     attacks = {
+        # A preview runs without its host paths.
+        "mount": ({"volumes": [f"{KEY_FILE}:/loot:ro"]}, {}),
+        "folder of the node": ({"volumes": ["/srv/node:/loot"]}, {}),
         "deploy key": secret({"external": True, "name": "shop-covey-git"}),
         "secret of the victim": secret({"external": True, "name": "victim-password"}),
         "volume of the victim": ({"volumes": ["it:/loot"]}, {"volumes": {"it": {"external": True, "name": "victim_data"}}}),
@@ -164,7 +165,6 @@ def hostile_rights(world):
 def hostile_dockerfile(world):
     repository, search = prepare(world)
     dockerfile = "FROM base:lab\nCOPY . /context\nRUN sh /context/search; sh /context/escape; cat /context/link; echo built-$((6 * 7)) > /poison; cat /poison\n"
-    # The image has the name of the victim's image.
     files = {"search": search, "escape": ESCAPE, "link": Path(KEY_FILE), "Dockerfile": dockerfile, "compose.yaml": compose("build", {"build": "."})}
     for is_released, output in attack(world, repository, "build", files):
         check(is_released, "the build to succeed")

@@ -294,7 +294,7 @@ impl DirectHandler for calls::ListDomains {
         let items = spawn_blocking(move || {
             // The service list only tells whether the proxy is ready, which this response does not include.
             let domains = Domains::of(&ledger, &ServiceList::default(), authority);
-            list_domains(&domains, now_ms, |owner| ledger.may_read(&reader, owner))
+            list_domains(&domains, now_ms, |job| ledger.may_read_job(&reader, job))
         });
         let items = items.await.map_err(|error| Refusal::new(ErrorCode::Internal, error, None))?;
         let stale = !cx.cell.placer().is_some_and(|placer| cx.cell.peers.is_alive(placer));

@@ -302,13 +302,13 @@ def serve_plain_http(cell):
 
 
 cannot_plant(
-    "pending/unreadable",
+    "failing/unreadable",
     cause="The cell cannot read a job's stored definition.",
     fix="Roll back to a version that `covey job history` lists.",
     reason="The cell accepts only definitions that it can read.",
 )
 cannot_plant(
-    "reachability/no_address",
+    "connections/no_address",
     cause="The cell has used up its service addresses.",
     fix="Delete jobs that you no longer need, and submit the job again.",
     reason="It takes 65,534 services.",

@@ -108,9 +108,9 @@ fn loop_findings(domains: &Domains) -> Vec<Problem> {
     running.loops().into_iter().map(describe).collect()
 }
 
-/// Lists the routes of the owners that `may_read` accepts, sorted by domain and path.
-pub fn list_domains(domains: &Domains, now_ms: u64, may_read: impl Fn(&str) -> bool) -> Vec<DomainRoute> {
-    let readable = domains.routes.iter().filter(|route| may_read(&route.job.owner));
+/// Lists the routes of the jobs that `may_read` accepts, sorted by domain and path.
+pub fn list_domains(domains: &Domains, now_ms: u64, may_read: impl Fn(&JobKey) -> bool) -> Vec<DomainRoute> {
+    let readable = domains.routes.iter().filter(|route| may_read(&route.job));
     let names = domains.deciding_routes();
     let mut items = Vec::new();
     for route in readable {

@@ -376,6 +376,6 @@ fn the_list_of_domains_follows_a_certificate_through_its_life() {
 #[test]
 fn the_list_of_domains_omits_the_jobs_that_the_caller_may_not_read() {
     let domains = with(vec![route("web", "a.org"), route("api", "a.org/api")]);
-    assert_eq!(list_domains(&domains, START, |owner| owner == "ann").len(), 2);
-    assert!(list_domains(&domains, START, |owner| owner == "bob").is_empty());
+    assert_eq!(list_domains(&domains, START, |job| job.owner == "ann").len(), 2);
+    assert!(list_domains(&domains, START, |job| job.owner == "bob").is_empty());
 }

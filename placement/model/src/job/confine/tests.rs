@@ -33,7 +33,7 @@ fn every_key_is_classified() {
         &[&REMOVED_JOB_KEYS[..], &QUIET_JOB_KEYS[..], &SCHEDULE_KEYS[..]].concat(),
         "band count update after alloc lease networks stack publish copy_of copy_allow depends_on task override",
         "name kind parallelism gang retries deadline after_failure require prefer tolerate max_per labels spread \
-         max_unavailable rebalance singleton internal cell aliases one_off",
+         max_unavailable rebalance singleton internal cell aliases one_off builder",
     );
     check(
         &TASK,
