@@ -206,6 +206,9 @@ def previews(world):
     same([preview["stack"] for preview in world.json("stack show shop")["git"]["previews"]], [stack])
     same(world.covey(f"exec {stack}-web -- sh -c 'echo $STOLEN; ls /data'").split(), ["nothing", "starts"])
 
+    says(world.refused(f"stack follow {repository.http_url} --domain shop.test"), f"this deletes these previews.*{stack}")
+    says(world.refused(f"up --stack {stack} --no-build", "shop"), "is the preview of the branch")
+
     # Only the idle time is the branch's wish. It would otherwise be ten minutes.
     says(world.covey(f"job show {stack}-web --json"), r'"min": ?0\b')
     compose = compose.replace("x-covey:\n", "x-covey:\n      count: { min: 0, max: 1, idle: 10s }\n")

@@ -1,6 +1,6 @@
 """Stacks that follow the tags of their images (docs/following.md)."""
 
-from ship.world import REGISTRY, check, same, says, scenario
+from ship.world import REGISTRY, Repository, check, same, says, scenario
 
 SERVICE = """  {name}:
     image: {registry}/{name}:1
@@ -93,3 +93,21 @@ def backup_before_moved_tag(world):
     # The new image overwrites this file, so the backup came first.
     restic = "restic --no-cache --no-lock --repo $(dirname $(find store/volumes -name config)) --password-file password"
     says(world.sh(f"{restic} restore latest --target restored > /dev/null && find restored -name index.html -exec cat {{}} +"), "^one$")
+
+
+@scenario()
+def tag_of_a_followed_stack(world):
+    world.on_failure("stack show shop", "logs shop-covey-follow")
+    world.enable_git()
+    world.start_registry()
+    move(world, "web", "one")
+    repository = Repository(world)
+    repository.serve_http()
+    repository.push("Open the shop", {"compose.yaml": "services:\n" + SERVICE.format(name="web", registry=REGISTRY, port=8080)})
+    follow = f"stack follow {repository.http_url} --grant ports:8080 --every 1s --wait"
+    world.covey(follow)
+    # This replaces the follower, with whose rights the tag is checked.
+    world.covey(follow)
+    move(world, "web", "two")
+    latest_is(world, 2, "done")
+    world.serves(WEB, "two")

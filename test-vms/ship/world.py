@@ -148,7 +148,7 @@ class World:
         return self.cell.until(lambda: self.json(arguments), f"`covey {arguments}` to answer")["items"]
 
     def jobs(self):
-        return {job["name"] for job in self.items("ps --all")}
+        return {job["name"] for job in self.items("ps --all") if job["name"] != "covey-proxy"}
 
     def containers(self):
         """Changes when a task restarts."""

@@ -45,6 +45,7 @@ impl ChangeHandler for calls::FollowStack {
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let stack = cx.key(&self.stack);
         let ledger = cx.ledger();
+        ledger.check_not_preview(&stack)?;
         let mut following = Following {
             source: self.source.clone(),
             rights: follower_rights(&ledger, &cx.stamp.principal, &stack, self)?,

@@ -79,7 +79,7 @@ impl Tags {
             if tag.due_ms() > now_ms {
                 continue;
             }
-            let checked = Box::pin(self.check_tag(stack, &name, &tag)).await;
+            let checked = Box::pin(self.check_tag(&key, stack, &name, &tag)).await;
             match checked {
                 Ok((TagVerdict::Moved, pinned)) => _ = moved.insert(name, pinned),
                 Ok((_, pinned)) => _ = outcomes.insert(name, TagOutcome::Settled { pinned }),
@@ -89,7 +89,7 @@ impl Tags {
         if let Some(first) = moved.keys().next()
             && let Some(new) = ledger.release_of_tags(&key, &moved)
         {
-            let outcome = match Box::pin(self.release(&key, stack, first, new)).await {
+            let outcome = match Box::pin(self.release(&key, first, new)).await {
                 Ok(()) => TagOutcome::Released,
                 Err(why) => {
                     let text = format!("the tag has moved, but no release was made: {why}");
@@ -105,11 +105,12 @@ impl Tags {
     /// Returns the verdict about a tag, and the text of the `Pinned` that its registry has.
     async fn check_tag(
         &self,
+        key: &StackKey,
         stack: &Stack,
         name: &str,
         tag: &FollowedTag,
     ) -> Result<(TagVerdict, String), Refusal> {
-        let cx = self.as_deployer(stack, name)?;
+        let cx = self.as_deployer(key, name)?;
         let pinned = tags::ask_registry(&cx, &self.images, name).await?;
         let verdict = tag.verdict(stack, name, Pinned(&pinned));
         // Only now does the name in the cell move, so that nobody gets an image whose release or backup has failed.
@@ -120,9 +121,9 @@ impl Tags {
     }
 
     /// Returns a request of the stack's deployer to pull an image.
-    fn as_deployer(&self, stack: &Stack, name: &str) -> Result<Context<'_>, Refusal> {
+    fn as_deployer(&self, key: &StackKey, name: &str) -> Result<Context<'_>, Refusal> {
         let ledger = self.common.cell.state();
-        let Some(by) = stack.deployer().filter(|by| ledger.role(by).is_some()) else {
+        let Some(by) = &ledger.deployer(key) else {
             return Err(Refusal::failed(
                 "whoever deployed the stack has no access any more; deploy a change",
             ));
@@ -134,14 +135,8 @@ impl Tags {
     }
 
     /// Completes the jobs with what their new images declare, backs them up, and submits them.
-    async fn release(
-        &self,
-        key: &StackKey,
-        stack: &Stack,
-        image: &str,
-        mut new: Submissions,
-    ) -> Result<(), ForwardError> {
-        let mut cx = self.as_deployer(stack, image)?;
+    async fn release(&self, key: &StackKey, image: &str, mut new: Submissions) -> Result<(), ForwardError> {
+        let mut cx = self.as_deployer(key, image)?;
         let mut documents: Vec<JobDocument> =
             new.jobs.iter().map(|job| job.document.clone().into()).collect();
         cx.forwarded.images = Some(new.jobs.iter().flat_map(|job| job.images.clone()).collect());

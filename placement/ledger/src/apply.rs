@@ -88,6 +88,7 @@ impl Ledger {
             cell: cell.generation,
             ms: entry.at_ms,
             by,
+            principal: entry.request.as_ref().map(|stamp| &stamp.principal),
             is_limited_task,
             node,
             part: 0,

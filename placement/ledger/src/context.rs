@@ -20,6 +20,8 @@ pub struct Context<'a> {
     /// The proposer's wall clock.
     pub(crate) ms: u64,
     pub(crate) by: Option<&'a Principal>,
+    /// The whole principal, of which `by` is only the name.
+    pub(crate) principal: Option<&'a Principal>,
     /// Whether `by` is a task that is limited to a stack. Its name does not show that.
     pub(crate) is_limited_task: bool,
     /// The node that received the client's request.

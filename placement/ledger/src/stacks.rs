@@ -72,6 +72,9 @@ pub struct Stack {
     /// The checks of the tags that its jobs follow, by the names of the images.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     tags: BTreeMap<String, TagRecord>,
+    /// Whose rights and limits apply to those tags.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deployer: Option<Principal>,
     /// The folder in which the stack ran when it was last removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_folder: Option<NodeFolder>,

@@ -22,10 +22,12 @@ pub(super) async fn reconcile(
         cx.cell.catch_up().await;
     }
     let outdated = outdated_followers(&cx.ledger(), stack);
+    // One preview that cannot start must not hold up the others.
+    let mut result = Ok(());
     for (key, wanted) in outdated {
-        start_following(cx, &key, wanted).await?;
+        result = result.and(start_following(cx, &key, wanted).await);
     }
-    Ok(())
+    result
 }
 
 /// Returns the previews that have no follower, or one with earlier settings, and what each must follow.

@@ -8,7 +8,7 @@ use ledger::{
     Command, Expect, Ledger, Submission,
     stacks::{FollowStep, Following, NewFollowing, NewSecret, StackKey, follower_of},
 };
-use model::{error::Refusal, ids::Principal};
+use model::{error::Refusal, ids::Principal, job::Band};
 use serde_json::{Value, json};
 
 use crate::request::context::Context;
@@ -47,7 +47,11 @@ pub(super) fn begin_command(
     images: BTreeMap<String, String>,
 ) -> Command {
     let image = images.keys().next().map(String::as_str).unwrap_or_default();
-    let document = follower_document(stack, &following, image);
+    let mut document = follower_document(stack, &following, image);
+    if ledger.preview(stack).is_some() {
+        // It checks out whatever anybody pushes, so it must give way like the preview's own tasks.
+        document["band"] = Band::Batch.as_str().into();
+    }
     let owner = Principal(stack.owner.clone());
     let mut bands = ledger.default_bands(&owner, &stack.owner, &[&document], clock::now().wall_ms);
     let document = bands.completed.remove(&0).unwrap_or(document);

@@ -96,7 +96,6 @@ impl ReadHandler for calls::ShowSource {
                 files: recorded.source_files(),
                 ignored: stack.ignored().iter().cloned().collect(),
                 recreated: recorded.recreated,
-                variables_of: ledger.variables_for_preview(&key).map(|stack| stack.name),
                 user: principal.name().to_owned(),
                 other_owners: other_owners(ledger, &principal, &key),
                 has_releases: ledger.has_releases(),

@@ -28,9 +28,6 @@ pub struct StackSource {
     /// For each service, or `*` for all, the last release with `covey up --force-recreate`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub recreated: BTreeMap<String, u64>,
-    /// For a preview: the name under which the variables of its next release are stored.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub variables_of: Option<String>,
     /// The caller's name, as the cell records it with their changes.
     pub user: String,
     /// If the stack does not exist: the other owners who have a stack of this name that the caller may change.

@@ -126,7 +126,7 @@ impl Ledger {
 
     /// Returns the names of an owner's stacks, with repetitions. A copy, and a stack to which a token or a task is
     /// limited, may have no jobs yet.
-    pub(super) fn stack_names<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = &'a str> {
+    pub(crate) fn stack_names<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = &'a str> {
         let documents = self.jobs_of(owner).map(|(_, record)| record.stored());
         let of_jobs = documents.flat_map(|job| job.stack().into_iter().chain(job.stack_limit()));
         let of_volumes = self.volumes.of_owner(owner).filter_map(|(_, volume)| volume.stack.as_deref());

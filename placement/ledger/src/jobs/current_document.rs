@@ -161,6 +161,7 @@ mod tests {
             cell: 1,
             ms: 0,
             by: None,
+            principal: None,
             is_limited_task: false,
             node: None,
             part: 0,

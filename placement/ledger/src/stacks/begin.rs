@@ -301,6 +301,8 @@ impl Ledger {
         let earlier = stack.current().into_iter().flat_map(|current| current.jobs.keys());
         release.left = earlier.filter(|name| !release.jobs.contains_key(*name)).cloned().collect();
         let kind = release.kind;
+        self.check_preview_release(at, key, kind)?;
+        stack.deployer = self.next_deployer(at, key, &stack, &release);
         stack.push(release);
         self.stacks.insert(key.clone(), Arc::new(stack));
 

@@ -10,8 +10,8 @@ use model::{
 };
 use serde_json::Value;
 
-use super::{CopyState, Stack, StackCopy, StackKey};
-use crate::Ledger;
+use super::{CopyState, ReleaseKind, Stack, StackCopy, StackKey};
+use crate::{Ledger, context::Context};
 
 /// How many of the branches without a preview are recorded.
 const MAX_WITHOUT_PREVIEW: usize = 10;
@@ -124,6 +124,7 @@ impl Ledger {
             job.name == stack.name || job.name.starts_with(&prefix) || of_stack == Some(stack.name.as_str())
         };
         !self.stacks.contains_key(stack)
+            && self.stack_names(&stack.owner).all(|name| name != stack.name)
             && self.secrets_of_stack(stack).is_empty()
             && !self.jobs_of(&stack.owner).any(|(job, record)| is_own(job, record.stored().stack()))
             && !self.volumes.of_owner(&stack.owner).any(|(key, it)| is_own(&key.job, it.stack.as_deref()))
@@ -150,6 +151,28 @@ impl Ledger {
         };
         self.stacks.insert(stack.clone(), Arc::new(Stack { copy: Some(copy), ..Stack::default() }));
         true
+    }
+
+    /// Refuses a user's files for a preview. They were probably meant for a stack of their own, whose data would be deleted
+    /// with the branch.
+    pub(super) fn check_preview_release(
+        &self,
+        at: &Context<'_>,
+        stack: &StackKey,
+        kind: ReleaseKind,
+    ) -> Result<(), Refusal> {
+        if kind == ReleaseKind::Deploy && at.by.is_some() && !at.is_limited_task {
+            self.check_not_preview(stack)?;
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// Returns `conflict` if the stack is a preview.
+    pub fn check_not_preview(&self, stack: &StackKey) -> Result<(), Refusal> {
+        let Some(preview) = self.preview(stack) else { return Ok(()) };
+        let message = format!("{stack} is the preview of the branch {}", preview.branch.escape_debug());
+        Err(Refusal::conflict(message, "push to that branch, or choose another name with --stack"))
     }
 
     /// Whether a job belongs to a preview.

@@ -4,17 +4,18 @@
 use std::collections::BTreeMap;
 
 use model::{
-    ids::{JobKey, Principal},
+    ids::{JobKey, Principal, TaskKey},
     image::Pinned,
+    job::document::identity_in,
     util::text::truncate,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{NewRelease, Release, ReleaseKind, ReleaseState, Stack, StackKey};
+use super::{NewRelease, Release, ReleaseKind, ReleaseState, Stack, StackKey, follower_of};
 use crate::{
-    Answer, Expect, JobRecord, Ledger, Submission, Submissions,
+    Answer, Expect, JobRecord, Ledger, Role, Submission, Submissions,
     answer::{CHANGED, UNCHANGED},
     context::Context,
 };
@@ -133,19 +134,6 @@ impl FollowedTag {
     }
 }
 
-impl Stack {
-    /// The principal whose rights and limits apply to the stack's tags: the last one who could choose them. An admin
-    /// who only scales a tenant's job, or rolls it back, lends it no rights.
-    pub fn deployer(&self) -> Option<&Principal> {
-        let chooses_tags = |release: &&Release| {
-            let mut own_edits = release.edits.iter().filter(|edit| edit.release == release.number);
-            matches!(release.kind, ReleaseKind::Deploy | ReleaseKind::Variables)
-                || own_edits.any(|edit| edit.path == ["pull_every"] || edit.path == ["task", "image"])
-        };
-        self.releases.iter().rfind(chooses_tags).or(self.latest())?.by.as_ref()
-    }
-}
-
 /// Returns the tag that a job would follow while it runs, and the interval.
 fn tag_of<'a>(stack: &Stack, record: &'a JobRecord) -> Option<(&'a str, u64)> {
     let every_ms = record.stored().pull_every_ms()?;
@@ -157,6 +145,36 @@ fn tag_of<'a>(stack: &Stack, record: &'a JobRecord) -> Option<(&'a str, u64)> {
 }
 
 impl Ledger {
+    /// Returns the principal whose rights and limits apply to a stack's tags, unless it has lost its access.
+    pub fn deployer(&self, key: &StackKey) -> Option<Principal> {
+        let deployer = self.stacks.get(key)?.deployer.as_ref()?;
+        let follower = follower_of(key);
+        if deployer.task().is_none_or(|task| task.job != follower) {
+            return self.role(deployer).map(|_| deployer.clone());
+        }
+        // Following again replaces the follower.
+        let record = self.jobs.get(&follower)?;
+        let task = TaskKey { uid: record.uid, index: 0 };
+        Some(Principal::of_task(&follower, task, &identity_in(&record.document)?))
+    }
+
+    /// Returns the deployer after `release`. An admin lends their rights only to tags that they have chosen, and only
+    /// until somebody else changes the stack.
+    pub(super) fn next_deployer(
+        &self,
+        at: &Context<'_>,
+        key: &StackKey,
+        stack: &Stack,
+        release: &Release,
+    ) -> Option<Principal> {
+        let has_tags = self.members(key).any(|(_, record)| record.stored().pull_every_ms().is_some());
+        let mut own_edits = release.edits.iter().filter(|edit| edit.release == release.number);
+        let chooses_tags = release.kind == ReleaseKind::Deploy
+            || own_edits.any(|edit| edit.path == ["pull_every"] || edit.path == ["task", "image"]);
+        let takes_over = |by: &&Principal| chooses_tags || self.role(by) != Some(Role::Admin);
+        at.principal.filter(takes_over).or(stack.deployer.as_ref()).filter(|_| has_tags).cloned()
+    }
+
     /// Returns the tags that a stack follows, by the names of the images.
     pub fn followed_tags(&self, key: &StackKey) -> BTreeMap<String, FollowedTag> {
         let mut tags = BTreeMap::new();

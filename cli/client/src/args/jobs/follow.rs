@@ -51,6 +51,9 @@ pub(crate) struct Follow {
     /// Owner of the stack, such as a team [default: you]
     #[arg(long, value_name = "OWNER", value_parser = parse_user_name)]
     pub(crate) owner: Option<String>,
+    /// Do not ask before deleting the previews that the new options leave out
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) waiting: WaitOptions,
 }

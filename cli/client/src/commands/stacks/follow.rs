@@ -2,9 +2,9 @@
 
 use std::{io, time::Duration};
 
-use api::{JobName, Secret, calls};
+use api::{JobName, Secret, calls, documents::following::PreviewItem};
 use ledger::stacks::{Attempt, FOLLOWER_SUFFIX, Followed, Previews, Tried};
-use model::error::ErrorCode;
+use model::{error::ErrorCode, preview};
 use ssh_key::{LineEnding, PrivateKey, private::Ed25519Keypair};
 
 use crate::{
@@ -89,8 +89,12 @@ pub(super) async fn follow(args: Follow, session: &Session) -> Result<(), Failur
     let named = args.stack.unwrap_or_else(|| JobName { owner: None, name: repository.name() });
     let stack = JobName { owner: named.owner.or(args.owner).or_else(remembered_owner), name: named.name };
     check_owner(&stack, &session.read(calls::ShowSource { stack: stack.clone() }).await?)?;
-    let before = session.read(calls::ShowFollowing { stack: stack.clone() }).await?.document.following;
-    let before = before.filter(|before| before.source.url == repository.url);
+    let shown = session.read(calls::ShowFollowing { stack: stack.clone() }).await?.document;
+    let before = shown.following.filter(|before| before.source.url == repository.url);
+    let pattern = args.previews.as_ref().filter(|_| before.is_some());
+    let mut dropped = shown.previews;
+    dropped.retain(|it| pattern.is_none_or(|pattern| !preview::matches(pattern, &it.branch)));
+    confirm_deletion(&dropped, args.yes)?;
     let old_key = before.and_then(|before| before.public_key);
     let new_key = (repository.uses_ssh() && old_key.is_none()).then(|| DeployKey::generate(&stack.name));
     let new_key = new_key.transpose().map_err(Failure::system("create a deploy key"))?;
@@ -189,15 +193,21 @@ fn printable_lines(text: &str) -> String {
     text.lines().map(printable).collect::<Vec<_>>().join("\n")
 }
 
+fn confirm_deletion(previews: &[PreviewItem], is_confirmed: bool) -> Result<(), Failure> {
+    if previews.is_empty() {
+        return Ok(());
+    }
+    say!("this deletes these previews and their volumes:");
+    previews.iter().for_each(|preview| say!("  {}", printable(&preview.stack)));
+    if !is_confirmed {
+        confirm("Delete them?")?;
+    }
+    Ok(())
+}
+
 pub(super) async fn unfollow(stack: JobName, is_confirmed: bool, session: &Session) -> Result<(), Failure> {
     let previews = session.read(calls::ShowFollowing { stack: stack.clone() }).await?.document.previews;
-    if !previews.is_empty() {
-        say!("this deletes these previews and their volumes:");
-        previews.iter().for_each(|preview| say!("  {}", printable(&preview.stack)));
-        if !is_confirmed {
-            confirm("Delete them?")?;
-        }
-    }
+    confirm_deletion(&previews, is_confirmed)?;
     let text = format!("{stack} no longer follows a repository; its jobs stay as they are");
     session.out.print_either(&session.ask(calls::UnfollowStack { stack }).await?, &text)
 }

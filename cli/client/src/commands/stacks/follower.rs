@@ -115,8 +115,10 @@ impl Follower<'_> {
             self.report(Report::Tried(Tried { commit: head.commit.clone(), outcome: Attempt::Running }))
                 .await?;
         }
-        self.report(report).await?;
+        // The report also fails if a preview cannot start, which must not hold up this stack.
+        let reported = self.report(report).await;
         found.send_replace(head);
+        reported?;
         Ok(Duration::from_millis(following.source.every_ms))
     }
 

@@ -47,7 +47,7 @@ fn a_moved_tag_makes_one_release_of_the_jobs_that_use_it() {
     shop.follow(NEW);
     assert_eq!(shop.latest().changed, names(&["web", "worker"]));
     assert_eq!(shop.latest().message.as_deref(), Some("code:1 moved to sha256:new"));
-    assert_eq!(shop.stack().deployer(), Some(&user("ann")));
+    assert_eq!(shop.ledger().deployer(&stack_key()), Some(user("ann")));
     assert!(!shop.ledger().may_follow_tags(&stack_key()));
     assert_eq!(shop.verdict(NEW), TagVerdict::Current);
 }
