@@ -65,7 +65,7 @@ def good_and_bad_commits(world):
 
     before = world.containers()
     commit = repository.push("Does not build", {"Dockerfile": DOCKERFILE + "RUN exit 3\n"})
-    says(repository.ends_as("failed", commit)["text"], "RUN exit 3")
+    says(repository.ends_as("failed", commit)["text"], r"its last output: STEP \d+/\d+: RUN exit 3")
     says(world.covey("stack show shop"), rf"last checked: .*{commit[:8]} .*RUN exit 3")
     problem = world.cell.expect(f"{commit[:8]} of shop was not released")
     is_not_tried_again(commit, alerts=1)

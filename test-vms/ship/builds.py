@@ -135,6 +135,7 @@ def failed_and_interrupted_builds(world):
     world.write("shop", {"compose.yaml": COMPOSE, "Dockerfile": "FROM base:lab\nRUN echo broken-$((6 * 7)); exit 3\n"})
     says(world.refused("up --wait", "shop"), r"broken-42.*compose.yaml:3:5: cannot build the image .*RUN echo broken")
     same(world.jobs(), set())
+    lacks(world.covey("events --json"), "The steps of a build")
 
     def start_slow_build(seconds):
         world.write("shop", {"Dockerfile": SLOW.format(seconds)})

@@ -204,12 +204,19 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
     }
 }
 
-/// Names each built image after its service. Services that use such an image without building it follow.
+/// Names each built image after its service, or after the alphabetically first of those with the same `image` and `build`.
+/// Services that use such an image without building it follow.
 fn rename_built_images(services: &mut [Service<'_>], project: &Project<'_>) {
     let untagged = |image: &str| image.strip_suffix(":latest").unwrap_or(image).to_owned();
     let mut renamed = BTreeMap::new();
-    for service in services.iter_mut().filter(|service| service.job.build.is_some()) {
-        let own = project.image_of(service.name);
+    let name_for = |service: &Service<'_>| {
+        let alike = services.iter().filter(|other| {
+            other.job.build == service.job.build && untagged(&other.job.image) == untagged(&service.job.image)
+        });
+        project.image_of(alike.map(|other| other.name).min().unwrap_or(service.name))
+    };
+    let names: Vec<String> = services.iter().map(name_for).collect();
+    for (service, own) in services.iter_mut().zip(names).filter(|(service, _)| service.job.build.is_some()) {
         renamed.entry(untagged(&service.job.image)).or_insert_with(|| own.clone());
         service.job.image = own;
         service.job.names_image = false;

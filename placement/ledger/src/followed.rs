@@ -11,6 +11,8 @@ pub const FOLLOWER_SUFFIX: &str = "-covey-follow";
 pub const MAX_GIT_NAME: usize = 512;
 /// Maximum length of a key or of a text in a report, in bytes.
 pub const MAX_REPORT_TEXT: usize = 4096;
+/// In the text of a report, this separates the cause from the output that is quoted.
+pub const OUTPUT_HEADING: &str = "\nits last output:\n";
 /// Maximum number of Compose files, and of the kept changes in a report.
 pub const MAX_FOLLOW_ITEMS: usize = 32;
 /// Maximum number of branches in a report.

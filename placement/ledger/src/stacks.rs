@@ -39,7 +39,7 @@ use crate::{
 pub use crate::{
     followed::{
         Attempt, FOLLOWER_SUFFIX, FailedCommit, Followed, Following, MAX_FOLLOW_ITEMS, MAX_GIT_NAME,
-        MAX_LISTED_BRANCHES, MAX_REPORT_TEXT, Previews, Report, Tried, Trouble,
+        MAX_LISTED_BRANCHES, MAX_REPORT_TEXT, OUTPUT_HEADING, Previews, Report, Tried, Trouble,
     },
     jobs::update::Failure,
     new_release::{Edit, NewRelease, NewSecret, NodeFolder, ReleaseKind, Source},

@@ -37,3 +37,14 @@ fn hostile_files_cannot_choose_the_name_of_a_built_image() {
     let image = |name: &str| job(&stack, name)["task"]["image"].clone();
     assert_eq!(["shop-a", "shop-b", "shop-c"].map(image), ["shop-a:latest", "shop-a:latest", "db:1"]);
 }
+
+#[test]
+fn services_with_the_same_image_and_build_share_the_renamed_image() {
+    let text = "services: { b: { image: app, build: . }, a: { image: 'app:latest', build: . }, \
+                c: { image: other, build: . }, d: { build: . } }";
+    let files = [("c.yaml", text), ("./Dockerfile", "")];
+    let stack = with(&files, &Facts::default(), |input| input.renames_builds = true).unwrap();
+    let images =
+        ["shop-a", "shop-b", "shop-c", "shop-d"].map(|name| job(&stack, name)["task"]["image"].clone());
+    assert_eq!(images, ["shop-a:latest", "shop-a:latest", "shop-c:latest", "shop-d:latest"]);
+}

@@ -38,6 +38,8 @@ pub fn document(stack: &str, image: &str, architecture: Architecture) -> Value {
         "require": [format!("{ARCH}={}", architecture.name())],
         "task": {
             "image": image, "command": ["sh", "-c", WAIT], "init": true, "grace": "1s",
+            // The node lowers this limit to its own memory, and to the quota. The request still follows the use.
+            "memory": {"max": "1TiB"},
             "volumes": [cache],
         },
     })

@@ -2,7 +2,7 @@
 
 use ledger::{
     Ledger,
-    stacks::{Attempt, FailedCommit, Following, StackKey},
+    stacks::{Attempt, FailedCommit, Following, OUTPUT_HEADING, StackKey},
 };
 use model::{
     ids::JobKey,
@@ -61,8 +61,10 @@ fn unchecked(stack: &StackKey, following: &Following, now_ms: u64) -> Option<Pro
     (now_ms.saturating_sub(since_ms) >= most_ms).then_some(Problem { since_ms: Some(since_ms), ..problem })
 }
 
+/// Returns the cause and the hint of a follower's report, without the output that it quotes.
 fn one_line(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
+    let cause = text.split_once(OUTPUT_HEADING).map_or(text, |(cause, _)| cause);
+    cause.replace("\nhint: ", "; hint: ").split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -70,6 +72,11 @@ mod tests {
     use ledger::stacks::{Followed, Trouble};
 
     use super::*;
+
+    #[test]
+    fn a_problem_quotes_no_output() {
+        assert_eq!(one_line(&format!("no\nimage\nhint: push{OUTPUT_HEADING}STEP 1")), "no image; hint: push");
+    }
 
     #[test]
     fn a_repository_is_a_problem_after_ten_minutes_and_three_intervals() {

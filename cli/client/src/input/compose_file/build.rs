@@ -20,7 +20,7 @@ use crate::{
     session::{Session, push::engine::with_tag},
 };
 
-const OUTPUT_HINT: &str = "its output is above; nothing was started";
+const OUTPUT_HINT: &str = "the builder's output has the details; nothing was started";
 
 /// An image to build.
 struct Wanted<'a> {

@@ -62,7 +62,18 @@ impl Context {
         Context::read_within(build, within::current())
     }
 
+    /// Fails if the Dockerfile or the rules for ignoring files cannot be read. This is quick.
+    pub(crate) fn check(build: &Build) -> io::Result<()> {
+        Context::without_entries(build, within::current()).map(drop)
+    }
+
     pub(super) fn read_within(build: &Build, within: Option<&Within>) -> io::Result<Context> {
+        let (mut context, ignored) = Context::without_entries(build, within)?;
+        context.entries = list(&context.folder, &ignored, within)?;
+        Ok(context)
+    }
+
+    fn without_entries(build: &Build, within: Option<&Within>) -> io::Result<(Context, Ignored)> {
         if build.is_url {
             return Err(io::Error::other("the cell cannot build from a URL; clone it, and name its folder"));
         }
@@ -93,8 +104,7 @@ impl Context {
         };
         let (path, rules) = read_first(&ignore_files)?.unwrap_or_default();
         let ignored = Ignored::parse(&String::from_utf8_lossy(&rules)).map_err(about(&path))?;
-        let entries = list(&folder, &ignored, within)?;
-        Ok(Context { dockerfile, folder, entries })
+        Ok((Context { dockerfile, folder, entries: BTreeMap::new() }, ignored))
     }
 
     /// Describes a mirror that is up to date, in one line of JSON.

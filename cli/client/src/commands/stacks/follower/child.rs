@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, env, io, path::Path, process::Stdio};
 
 use api::JobName;
-use ledger::stacks::{Followed, MAX_FOLLOW_ITEMS};
+use ledger::stacks::{Followed, MAX_FOLLOW_ITEMS, OUTPUT_HEADING};
 use model::{
     error::Refusal,
     job::document::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE},
@@ -54,6 +54,12 @@ impl Transcript {
         if self.kept_changes.len() < MAX_FOLLOW_ITEMS {
             self.kept_changes.extend(change.map(|change| decide::kept_change(change.to_owned())));
         }
+        if is_about_layers(line) {
+            return;
+        }
+        if begins_step(line) {
+            self.tail.clear();
+        }
         if self.tail.len() == TAIL_LINES {
             self.tail.pop_front();
         }
@@ -73,6 +79,16 @@ impl Transcript {
         }
         Ok(transcript)
     }
+}
+
+/// Whether buildah only names a layer or an image in this line.
+fn is_about_layers(line: &str) -> bool {
+    line.starts_with("--> ") || (line.len() == 64 && line.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// Recognizes buildah's `STEP 2/5: …`, and `[1/2] STEP 2/5: …` in a build with several stages.
+fn begins_step(line: &str) -> bool {
+    line.trim_start_matches(|it: char| it.is_ascii_digit() || "[/] ".contains(it)).starts_with("STEP ")
 }
 
 /// Releases a commit, and returns the manual changes that were kept.
@@ -116,7 +132,8 @@ pub(super) async fn up(
     if output.status.code().is_none() {
         return Err(Setback::Postponed(cause));
     }
-    let text = bounded(format!("{cause}\n{}", Vec::from(transcript.tail).join("\n")));
+    let tail = Vec::from(transcript.tail).join("\n");
+    let text = bounded(if tail.is_empty() { cause } else { format!("{cause}{OUTPUT_HEADING}{tail}") });
     Err(decide::setback(error.as_ref().map(|error| &error.code), text))
 }
 
@@ -134,5 +151,15 @@ mod tests {
         assert_eq!(transcript.kept_changes, ["count of web", "MODE"]);
         assert_eq!(transcript.tail.len(), TAIL_LINES);
         assert_eq!(transcript.tail[TAIL_LINES - 1], "99");
+    }
+
+    #[test]
+    fn the_last_lines_begin_at_the_failing_step() {
+        let mut transcript = Transcript::default();
+        let hash = "a".repeat(64);
+        for line in ["STEP 1/2: FROM a", "[2/2] STEP 2/2: RUN b", "--> Using cache", hash.as_str(), "no b"] {
+            transcript.add(line);
+        }
+        assert_eq!(transcript.tail, ["[2/2] STEP 2/2: RUN b", "no b"]);
     }
 }

@@ -11,7 +11,7 @@ use model::{
     image::Architecture,
 };
 use oci_image::{digest::Digest, reference::Reference};
-use tokio::time::sleep;
+use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{
     OUTPUT_HINT, Wanted,
@@ -51,8 +51,8 @@ pub(super) async fn build(
     for architecture in Architecture::ALL {
         let mut images = Vec::new();
         for wanted in all.iter().filter(|wanted| wanted.architecture == architecture) {
-            let context = Context::read(wanted.build).map_err(|why| wanted.failed(&why.to_string(), None))?;
-            images.push(Image { wanted, context: Arc::new(context) });
+            Context::check(wanted.build).map_err(|why| wanted.failed(&why.to_string(), None))?;
+            images.push(wanted);
         }
         if images.is_empty() {
             continue;
@@ -98,7 +98,7 @@ async fn start<'a>(
             }
             Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::Conflict => {
                 if !is_waiting {
-                    say!("covey: the build is waiting: {}", printable(&refusal.message));
+                    say!("covey: the build is waiting, because another build of {} is running", stack.name);
                 }
                 is_waiting = true;
             }
@@ -112,15 +112,15 @@ async fn start<'a>(
 }
 
 /// Builds the images, and continues if the task is evicted or the connection breaks.
-async fn build_all(images: &[Image<'_>], task: &Task<'_>) -> Result<(), Failure> {
+async fn build_all(images: &[&Wanted<'_>], task: &Task<'_>) -> Result<(), Failure> {
     let mut built = 0;
     let mut interruptions = 0;
     loop {
         task.until_running().await?;
         let attempt = async {
-            task.must("", &["prepare"], Vec::new()).await?;
-            while let Some(image) = images.get(built) {
-                image.build(task).await?;
+            task.prepare().await?;
+            while let Some(&wanted) = images.get(built) {
+                Image::read(wanted).await?.build(task).await?;
                 built += 1;
             }
             Ok::<(), Failure>(())
@@ -141,12 +141,21 @@ async fn was_interrupted(why: &Failure, task: &Task<'_>) -> bool {
         _ => {
             // A step can die before the rest of its task.
             sleep(PAUSE).await;
-            task.must("", &["prepared"], Vec::new()).await.is_err()
+            !task.is_prepared().await
         }
     }
 }
 
-impl Image<'_> {
+impl<'a> Image<'a> {
+    /// Reads the files just before they are sent, because they may have changed during a wait.
+    async fn read(wanted: &'a Wanted<'a>) -> Result<Image<'a>, Failure> {
+        let build = wanted.build.clone();
+        // Hashing can take minutes, during which the task must be kept alive.
+        let read = spawn_blocking(move || Context::read(&build)).await.unwrap_or_else(|why| Err(why.into()));
+        let context = read.map_err(|why| wanted.failed(&why.to_string(), None))?;
+        Ok(Image { wanted, context: Arc::new(context) })
+    }
+
     fn service(&self) -> &str {
         &self.wanted.job.name
     }
@@ -183,7 +192,7 @@ impl Image<'_> {
                     self.provide(&base, task).await?;
                     bases.insert(base);
                 }
-                _ => return Err(self.wanted.failed(&ended.cause(), Some(OUTPUT_HINT))),
+                _ => return Err(self.wanted.failed(&ended.cause(), ended.hint().or(Some(OUTPUT_HINT)))),
             }
         }
         say!("storing the image {}", printable(&job.image));

@@ -34,6 +34,14 @@ use crate::{
 };
 
 const SCRIPT: &str = include_str!("task.sh");
+/// It is in memory, so it is gone when the task has started again.
+const SCRIPT_PATH: &str = "/dev/shm/build.sh";
+/// What buildah prints when the process of a `RUN` gets SIGKILL.
+const KILLED: &str = "subprocess exited on killed";
+/// How many lines from the end buildah's own messages may be.
+const ERROR_LINES: usize = 5;
+const MEMORY_HINT: &str = "a build may use the memory that its node's services leave, up to your quota; \
+    run fewer compilers at once, use a larger node, or build elsewhere with `covey up --builder local`";
 const START_INTERVAL: Duration = Duration::from_millis(300);
 /// The task ends after two minutes without a sign of its client.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(20);
@@ -60,12 +68,27 @@ pub(super) struct Ended {
 impl Ended {
     /// Says why the step has failed. Buildah's last line names the instruction of the Dockerfile.
     pub(super) fn cause(&self) -> String {
-        if matches!(self.code, None | Some(137)) {
-            return "the build was killed, probably because it ran out of memory".to_owned();
-        }
         let text = String::from_utf8_lossy(&self.tail);
         let last = text.trim_end().lines().next_back().unwrap_or("a step failed without a message");
-        printable(last.trim_start_matches("Error: ")).into_owned()
+        let error = printable(last.trim_start_matches("Error: ")).into_owned();
+        if !self.was_killed() {
+            return error;
+        }
+        let killed = "the build was killed, probably because it ran out of memory";
+        if last.starts_with("Error: ") { format!("{killed}: {error}") } else { killed.to_owned() }
+    }
+
+    /// Says what to do if the step has run out of memory.
+    pub(super) fn hint(&self) -> Option<&'static str> {
+        self.was_killed().then_some(MEMORY_HINT)
+    }
+
+    /// Whether SIGKILL has ended buildah, the process of a `RUN`, or a child whose status that has passed on.
+    fn was_killed(&self) -> bool {
+        let text = String::from_utf8_lossy(&self.tail);
+        let mut last_lines = text.trim_end().lines().rev().take(ERROR_LINES);
+        matches!(self.code, None | Some(137))
+            || last_lines.any(|line| line.ends_with(KILLED) || line.ends_with(" status 137"))
     }
 }
 
@@ -108,8 +131,25 @@ impl Task<'_> {
         loop {
             sleep(ALIVE_INTERVAL).await;
             // If the task is gone, the build's own steps notice it.
-            let _ = timeout(ALIVE_INTERVAL, self.run("", &["alive"], Vec::new())).await;
+            let _ = timeout(ALIVE_INTERVAL, self.shell("touch /tmp/alive", b"")).await;
         }
+    }
+
+    /// Sends the script, and makes the cache ready for a build.
+    pub(super) async fn prepare(&self) -> Result<(), Failure> {
+        succeeded(&self.shell(&format!("cat >{SCRIPT_PATH}"), SCRIPT.as_bytes()).await?)?;
+        self.must("", &["prepare"], Vec::new()).await.map(drop)
+    }
+
+    /// Whether the task has kept running since [`Task::prepare`].
+    pub(super) async fn is_prepared(&self) -> bool {
+        let ended = self.shell(&format!("test -e {SCRIPT_PATH}"), b"").await;
+        ended.is_ok_and(|ended| ended.code == Some(0))
+    }
+
+    async fn shell(&self, line: &str, input: &'static [u8]) -> Result<Ended, Failure> {
+        let command = ["sh", "-c", line].map(String::from).to_vec();
+        self.exec(command, move |to| to.write_all(input)).await
     }
 
     /// Removes the job, which ends the build. The cache stays.
@@ -146,8 +186,16 @@ impl Task<'_> {
         step: &[&str],
         write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
     ) -> Result<Ended, Failure> {
-        let mut command = ["sh", "-c", SCRIPT, "sh", service].map(String::from).to_vec();
+        let mut command = ["sh", SCRIPT_PATH, service].map(String::from).to_vec();
         command.extend(step.iter().map(ToString::to_string));
+        self.exec(command, write).await
+    }
+
+    async fn exec(
+        &self,
+        command: Vec<String>,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+    ) -> Result<Ended, Failure> {
         let call = calls::Exec {
             job: self.job.clone(),
             index: 0,
@@ -201,7 +249,7 @@ pub(super) fn succeeded(ended: &Ended) -> Result<(), Failure> {
     if ended.code == Some(0) {
         return Ok(());
     }
-    Err(Failure::new(ErrorCode::Failed, format!("the builder failed: {}", ended.cause()), None))
+    Err(Failure::new(ErrorCode::Failed, format!("the builder failed: {}", ended.cause()), ended.hint()))
 }
 
 /// Returns the image that buildah lacks, if the last line of `output` says so.
@@ -256,5 +304,18 @@ mod tests {
         let tail = b"no\nError: building at STEP \"RUN false\": exit status 1\n".to_vec();
         let ended = Ended { code: Some(1), tail, ..Ended::default() };
         assert_eq!(ended.cause(), "building at STEP \"RUN false\": exit status 1");
+        assert_eq!(ended.hint(), None);
+    }
+
+    #[test]
+    fn a_killed_step_has_run_out_of_memory() {
+        for tail in [
+            "subprocess exited on killed\nsubprocess exited with status 1\nError: building at STEP 2: exit status 1\n",
+            "Killed\nError: building at STEP 2: exit status 137\n",
+        ] {
+            let ended = Ended { code: Some(1), tail: tail.into(), ..Ended::default() };
+            assert!(ended.cause().contains("out of memory: building at STEP 2"), "{tail}");
+            assert_eq!(ended.hint(), Some(MEMORY_HINT));
+        }
     }
 }

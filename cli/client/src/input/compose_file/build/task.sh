@@ -1,4 +1,4 @@
-# The steps of a build in the cell. The client runs each as `sh -c SCRIPT sh SERVICE STEP ARGUMENTS…` in the build task.
+# The steps of a build in the cell. The client stores this file in the build task, and runs `sh FILE SERVICE STEP ARGUMENTS…`.
 # It may use only what both busybox and the image quay.io/buildah/stable have.
 set -eu
 own=/cache/context/$1
@@ -70,16 +70,8 @@ export_image() {
 
 case $step in
 prepare)
-    touch /dev/shm/prepared
     configure
     prune
-    ;;
-# Fails if the task has started again since `prepare`.
-prepared)
-    [ -e /dev/shm/prepared ]
-    ;;
-alive)
-    touch /tmp/alive
     ;;
 manifest)
     cat "$own/manifest" 2>/dev/null || true
