@@ -107,6 +107,15 @@ def manual_changes(world):
     says(world.covey("stack show shop"), "kept manual changes: .*COLOUR")
     world.serves(URL, "four blue")
 
+    commit = repository.push("Needs a variable", {"compose.yaml": COMPOSE.replace("red }", 'red, NEWV: "${NEWV:?}" }')})
+    says(repository.ends_as("failed", commit)["text"], r"covey env set --stack \S*shop NAME=VALUE")
+    says(world.covey("why shop"), f"{commit[:8]} has failed")
+    output = world.covey("env set --stack shop NEWV=1")
+    says(output, f"{commit[:8]} is tried again")
+    lacks(output, "do not use it")
+    repository.ends_as("released", commit)
+    world.serves(URL, "four blue")
+
     world.covey("stack unfollow shop")
     world.until(lambda: world.jobs() == {"shop-web"}, "the follower to go")
     lacks(world.covey("secret ls"), "covey-git")
@@ -208,6 +217,7 @@ def previews(world):
 
     says(world.refused(f"stack follow {repository.http_url} --domain shop.test"), f"this deletes these previews.*{stack}")
     says(world.refused(f"up --stack {stack} --no-build", "shop"), "is the preview of the branch")
+    says(world.refused(f"env set --stack {stack} GREETING=Mine"), "--previews")
 
     # Only the idle time is the branch's wish. It would otherwise be ten minutes.
     says(world.covey(f"job show {stack}-web --json"), r'"min": ?0\b')

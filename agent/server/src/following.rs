@@ -151,7 +151,8 @@ impl ChangeHandler for calls::ReportFollowing {
             let message = format!("only the follower of {stack} may report on it");
             return Err(Refusal::denied(message, "`covey stack show` shows its reports").into());
         }
-        let step = FollowStep::Report(checks::for_ledger(&self.report)?);
+        let variable_hint = cx.ledger().set_variable_hint(&stack);
+        let step = FollowStep::Report(checks::for_ledger(&self.report, &variable_hint)?);
         propose_as_cell(cx, Command::Follow { stack: stack.clone(), step }).await?;
         if let Report::Listed { branches, .. } = &self.report {
             previews::reconcile(cx, &stack, branches).await?;

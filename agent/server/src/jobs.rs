@@ -197,7 +197,13 @@ impl ChangeHandler for calls::RunAll {
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let owner = context::owner_of(&cx.stamp, self.owner.as_ref())?;
-        submit::run_all(cx, self, owner).await
+        let with_new_variables = self.release.as_ref().filter(|it| !it.replaced_variables.is_empty());
+        let stack = with_new_variables.map(|it| JobKey { owner: owner.clone(), name: it.stack.clone() });
+        let mut done = submit::run_all(cx, self, owner).await?;
+        if let Some(stack) = stack {
+            done.notes.extend(sources::retry::failed_commits(cx, &stack).await?);
+        }
+        Ok(done)
     }
 
     async fn receive(

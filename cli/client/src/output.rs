@@ -5,7 +5,7 @@ pub(crate) mod backups;
 pub(crate) mod cell;
 pub(crate) mod copies;
 pub(crate) mod details;
-mod followed;
+pub(crate) mod followed;
 mod grid;
 pub(crate) mod images;
 pub(crate) mod jobs;

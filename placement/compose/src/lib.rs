@@ -41,6 +41,8 @@ pub use self::{
 
 /// A new volume is seeded from the subdirectory of this directory that has the volume's name.
 pub const FILL: &str = "/.covey/fill";
+/// The hint for a variable that needs a value.
+pub const UNSET_HINT: &str = "set it in the environment, or in the file .env";
 /// The key in [`Input::recreated`] that stands for all services.
 pub const ALL_SERVICES: &str = "*";
 

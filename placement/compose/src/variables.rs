@@ -142,7 +142,7 @@ impl Variables {
         let value = value.map(|text| Expanded { text, pwd_bytes: self.pwd_bytes.get(name).copied() });
         let way = match self.is_pasted {
             true => "a pasted file has no environment: write the value itself, or $$ for a dollar",
-            false => "set it in the environment, or in the file .env",
+            false => crate::UNSET_HINT,
         };
         let invalid = || at.says(format!("`${{{inside}}}` is not a variable")).hint("write $$ for a dollar");
         match (rest.split_at_checked(1), value) {

@@ -247,7 +247,7 @@ impl Ledger {
     pub fn task_lacks(&self, principal: &Principal, what: &str, rights: &[String]) -> Refusal {
         let who = principal.name();
         let names = rights.join(" ");
-        let hint = task_hint(principal, rights);
+        let hint = self.task_hint(principal, rights);
         Refusal::denied(format_args!("the task {who} lacks rights that {what} needs: {names}"), &hint)
     }
 
@@ -336,18 +336,20 @@ impl Ledger {
         let rights = rights.join(" ");
         Refusal::denied(format_args!("`{who}` lacks rights that {what} needs: {rights}"), &hint)
     }
-}
 
-/// Says how a task can get the `rights` that it lacks.
-fn task_hint(task: &Principal, rights: &[String]) -> String {
-    let owner = task.owner();
-    if task.task().is_some_and(|task| task.job.name.ends_with(FOLLOWER_SUFFIX)) {
-        let rights = rights.join(" --grant ");
-        return format!(
-            "`{owner}` must have them, and pass them on: covey stack follow URL --grant {rights}"
-        );
+    /// Says how a task can get the `rights` that it lacks.
+    fn task_hint(&self, task: &Principal, rights: &[String]) -> String {
+        let owner = task.owner();
+        if task.task().is_none_or(|task| !task.job.name.ends_with(FOLLOWER_SUFFIX)) {
+            return format!("its job must list them in `identity`, and `{owner}` must have them");
+        }
+        let pass_on = format!("pass them on: covey stack follow URL --grant {}", rights.join(" --grant "));
+        let missing = self.missing_rights(&Principal(owner.into()), rights.iter().cloned());
+        if missing.is_empty() {
+            return pass_on;
+        }
+        format!("an admin must first run `covey user grant {owner} {}`; then {pass_on}", missing.join(" "))
     }
-    format!("its job must list them in `identity`, and `{owner}` must have them")
 }
 
 // Removes users, teams, logins and tokens.

@@ -1,7 +1,7 @@
 //! Checks what users and followers send. Most of it ends up in git's arguments, or on a terminal.
 
-use ledger::stacks::{Attempt, Followed, Report, Tried};
-use model::error::Refusal;
+use ledger::stacks::{Attempt, Followed, MAX_REPORT_TEXT, Report, Tried};
+use model::{error::Refusal, util::text::truncate};
 
 const MIN_INTERVAL_MS: u64 = 1000;
 const MAX_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
@@ -55,7 +55,8 @@ pub(super) fn check_source(source: &Followed) -> Result<(), Refusal> {
 }
 
 /// Returns the part of a report that the ledger stores. Its texts come from the repository or from the git host.
-pub(super) fn for_ledger(report: &Report) -> Result<Report, Refusal> {
+/// `variable_hint` replaces the usual advice for a missing variable, because nobody can change a follower's environment.
+pub(super) fn for_ledger(report: &Report, variable_hint: &str) -> Result<Report, Refusal> {
     let clean = |text: &String| text.replace(|c: char| c.is_control() && c != '\n', " ");
     Ok(match report {
         Report::Listed { host_key, .. } => {
@@ -71,7 +72,10 @@ pub(super) fn for_ledger(report: &Report) -> Result<Report, Refusal> {
                 Attempt::Released { kept_changes } => {
                     Attempt::Released { kept_changes: kept_changes.iter().map(clean).collect() }
                 }
-                Attempt::Failed { text } => Attempt::Failed { text: clean(text) },
+                Attempt::Failed { text } => {
+                    let text = clean(text).replace(compose::UNSET_HINT, variable_hint);
+                    Attempt::Failed { text: truncate(text, MAX_REPORT_TEXT - '…'.len_utf8()) }
+                }
             };
             Report::Tried(Tried { commit: commit.clone(), outcome })
         }

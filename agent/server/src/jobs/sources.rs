@@ -3,6 +3,7 @@
 
 mod history;
 pub(crate) mod release;
+pub(crate) mod retry;
 pub(crate) mod seal;
 pub(crate) mod words;
 
@@ -172,9 +173,14 @@ impl ChangeHandler for calls::ChangeStack {
             Some(_) => format!("the cell has no Compose file of {key}"),
             None => format!("there is no stack {key}"),
         };
-        let note =
-            format!("{why}, so the change is only stored, for the next `covey up` of its Compose file");
-        Ok(SubmittedAll { notes: vec![note], ..SubmittedAll::default() })
+        let mut notes = vec![match ledger.following(&key) {
+            Some(_) => format!("the change is stored for the next commit that {key} releases"),
+            None => {
+                format!("{why}, so the change is only stored, for the next `covey up` of its Compose file")
+            }
+        }];
+        notes.extend(retry::failed_commits(cx, &key).await?);
+        Ok(SubmittedAll { notes, ..SubmittedAll::default() })
     }
 
     async fn receive(
@@ -186,6 +192,10 @@ impl ChangeHandler for calls::ChangeStack {
         let key = cx.key(&self.stack);
         cx.cell.catch_up().await;
         check_change(&cx, &key)?;
+        if cx.ledger().preview(&key).is_some() && !(self.set.is_empty() && self.remove.is_empty()) {
+            let message = format!("{key} is a preview, and has no variables of its own");
+            return Err(Refusal::conflict(message, &cx.ledger().set_variable_hint(&key)).into());
+        }
         if release::is_possible(&cx.ledger(), &key) {
             return Ok(Box::pin(release::change(cx, images, key, self)).await?);
         }

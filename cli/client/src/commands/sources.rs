@@ -87,8 +87,11 @@ async fn release(
     let call = calls::ChangeStack { stack, set, remove, files: BTreeMap::new(), read: None, message };
     let response = session.ask(call).await?;
     let mut done: SubmittedAll = document::read(&response)?;
-    if is_for_previews && done.release.is_none() {
-        done.notes = vec!["the change is stored, and each preview gets it with its next commit".into()];
+    if is_for_previews
+        && done.release.is_none()
+        && let Some(first) = done.notes.first_mut()
+    {
+        *first = "the change is stored, and each preview gets it with its next commit".into();
     }
     print_notes(&done.notes);
     for job in &done.jobs {

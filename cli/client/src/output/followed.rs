@@ -1,4 +1,4 @@
-//! What a stack follows, in `covey stack show`.
+//! What a stack follows, in `covey stack show` and `covey why`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,7 +9,7 @@ use model::job::quantity::format_duration;
 use super::{joined, printable, table::paragraph, text, units::rough_time};
 
 /// Returns nothing for a stack that follows no branch.
-pub(super) fn describe(shown: &FollowingShown, now: SystemTime) -> String {
+pub(crate) fn describe(shown: &FollowingShown, now: SystemTime) -> String {
     let Some(following) = &shown.following else { return String::new() };
     let source = &following.source;
     let branch = source.branch.as_ref().map_or("the default branch".to_owned(), text);
@@ -27,7 +27,7 @@ pub(super) fn describe(shown: &FollowingShown, now: SystemTime) -> String {
     {
         lines += &paragraph(&format!("kept manual changes: {}", joined(kept_changes, ", ")));
     }
-    if let Some(failed) = &following.failed {
+    if let Some(failed) = following.failed.as_ref().filter(|_| has_failed(following)) {
         lines += &format!("the commit {:.8} failed {}:\n", text(&failed.commit), ago(failed.at_ms, now));
         lines += &quoted(&failed.text);
     }
@@ -56,6 +56,11 @@ pub(super) fn describe(shown: &FollowingShown, now: SystemTime) -> String {
         ));
     }
     lines
+}
+
+/// Whether the last commit has failed, and no other attempt has begun.
+pub(crate) fn has_failed(following: &Following) -> bool {
+    following.tried.as_ref().is_some_and(|tried| matches!(tried.outcome, Attempt::Failed { .. }))
 }
 
 fn last_commit(following: &Following) -> String {

@@ -15,7 +15,7 @@ use model::{
 };
 use serde_json::Value;
 
-use super::{api_tokens::names_api_token, task_hint};
+use super::api_tokens::names_api_token;
 use crate::{JobRecord, Ledger, Role, level::LEVEL_2_1};
 
 /// Prefix of the right to serve a domain and all names below it.
@@ -114,7 +114,7 @@ impl Ledger {
         match first {
             None => Ok(()),
             Some(refusal) if principal.is_task() => {
-                Err(refusal.with_hint(&task_hint(principal, &Vec::from_iter(all))))
+                Err(refusal.with_hint(&self.task_hint(principal, &Vec::from_iter(all))))
             }
             Some(refusal) => Err(refusal.with_hint(&self.grant_hint(principal, all))),
         }

@@ -49,6 +49,15 @@ impl Ledger {
         (!self.stacks.contains_key(&key) && self.following(&key).is_none()).then_some(key)
     }
 
+    /// Says how to set a variable for the commits of a followed stack or a preview.
+    pub fn set_variable_hint(&self, stack: &StackKey) -> String {
+        let target = match self.stack_copy(stack).filter(|copy| copy.preview.is_some()) {
+            Some(copy) => format!("{} --previews", stack.sibling(&copy.original)),
+            None => stack.to_string(),
+        };
+        format!("set it with `covey env set --stack {target} NAME=VALUE`")
+    }
+
     /// Whether a listing with these branches changes anything about the previews of a stack.
     pub fn would_change_previews(&self, stack: &StackKey, branches: &[String]) -> bool {
         self.clone().update_previews(stack, branches)

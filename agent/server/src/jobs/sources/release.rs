@@ -29,7 +29,7 @@ use ledger::{
 use model::{error::Refusal, ids::JobKey, image::Pinned};
 use serde_json::Value;
 
-use super::{changed_variables, decode, number_of_latest};
+use super::{changed_variables, decode, number_of_latest, retry};
 use crate::{
     jobs::submit::NewJobs,
     request::{change, context::Context, encoded::Encoded, gather},
@@ -107,8 +107,11 @@ pub(super) async fn change(
     }
     let is_unused =
         |name: &&String| !new.variables.contains_key(*name) && !new.file_variables.contains_key(*name);
-    for name in call.set.keys().filter(is_unused) {
-        draft.notes.push(format!("{name} is stored, but the Compose files do not use it"));
+    // The files of a failed commit may use it.
+    if retry::failed_commit(&draft.ledger, &draft.key).is_none() {
+        for name in call.set.keys().filter(is_unused) {
+            draft.notes.push(format!("{name} is stored, but the Compose files do not use it"));
+        }
     }
     let documents = draft.complete(&new).await.map_err(|why| reword_refusal(why, &new.jobs))?;
     draft.submit(documents).await.map_err(|why| reword_refusal(why, &new.jobs))

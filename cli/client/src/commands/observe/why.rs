@@ -1,10 +1,11 @@
 //! `covey why`.
 
-use std::time::SystemTime;
+use std::{collections::BTreeMap, time::SystemTime};
 
 use api::{
     JobName, calls,
     documents::{
+        following::FollowingShown,
         job::JobDetails,
         why::{FailureStage, Why, WhyJob},
     },
@@ -12,7 +13,11 @@ use api::{
 use serde_json::{Value, json};
 
 use crate::{
-    args::{self, values::names::Target},
+    args::{
+        self,
+        jobs::targets::{Name, Targets},
+        values::names::Target,
+    },
     commands::{
         jobs::{targets, wait::diagnosis},
         stacks,
@@ -32,12 +37,52 @@ pub(crate) async fn why(args: args::observe::why::Why, session: &Session) -> Res
             .show(calls::ListProblems {}, |problems| output::problems(problems, SystemTime::now()))
             .await;
     }
-    let resolved = targets::resolve(&args.targets, session).await?;
+    let mut followed = BTreeMap::new();
+    for name in &args.targets.names {
+        if let Name::JobOrStack(stack) | Name::Stack(stack) = name
+            && let Some(shown) = session.try_read(calls::ShowFollowing { stack: stack.clone() }).await
+            && shown.document.following.is_some()
+        {
+            followed.insert(stack.to_string(), shown.document);
+        }
+    }
+    let mut troubled = followed.clone();
+    troubled.retain(|_, shown| {
+        shown.following.as_ref().is_some_and(|it| it.trouble.is_some() || output::followed::has_failed(it))
+    });
+    match explain(&args.targets, &troubled, session).await {
+        // A followed stack has no jobs until its first commit is released.
+        Err(why) if why.is_not_found() && args.targets.names.len() == 1 && !followed.is_empty() => {
+            session.out.print_either(&json!({"followed": followed}), &describe_followed(&followed).join("\n"))
+        }
+        result => result,
+    }
+}
+
+fn describe_followed(stacks: &BTreeMap<String, FollowingShown>) -> Vec<String> {
+    let now = SystemTime::now();
+    stacks
+        .iter()
+        .map(|(name, shown)| format!("{name}:\n{}", output::followed::describe(shown, now)))
+        .collect()
+}
+
+/// Explains the targets. `troubled` has the followed stacks among them whose last commit or check has failed.
+async fn explain(
+    named: &Targets,
+    troubled: &BTreeMap<String, FollowingShown>,
+    session: &Session,
+) -> Result<(), Failure> {
+    let resolved = targets::resolve(named, session).await?;
     let releases = stacks::failed_releases(&resolved, session).await;
-    let mut sections: Vec<String> = releases.iter().map(output::stacks::outcome).collect();
+    let mut sections = describe_followed(troubled);
+    sections.extend(releases.iter().map(output::stacks::outcome));
     let with_releases = |mut document: Value| {
         if let Some(fields) = document.as_object_mut().filter(|_| !releases.is_empty()) {
             fields.insert("failed_releases".to_owned(), json!(releases));
+        }
+        if let Some(fields) = document.as_object_mut().filter(|_| !troubled.is_empty()) {
+            fields.insert("followed".to_owned(), json!(troubled));
         }
         document
     };

@@ -2,7 +2,10 @@
 
 use std::{io, time::Duration};
 
-use api::{JobName, Secret, calls, documents::following::PreviewItem};
+use api::{
+    JobName, Secret, calls,
+    documents::following::{FollowingChanged, PreviewItem},
+};
 use ledger::stacks::{Attempt, FOLLOWER_SUFFIX, Followed, Previews, Tried};
 use model::{error::ErrorCode, preview};
 use ssh_key::{LineEnding, PrivateKey, private::Ed25519Keypair};
@@ -11,6 +14,7 @@ use crate::{
     args::{jobs::follow::Follow, values::times::DurationArg},
     commands::waiting::{Step, Waiter},
     context::remembered_owner,
+    document,
     failure::Failure,
     input::{compose_file::stored::check_owner, question::confirm},
     output::printable,
@@ -130,6 +134,16 @@ pub(super) async fn follow(args: Follow, session: &Session) -> Result<(), Failur
     };
     let mut response = session.ask(call).await?;
     session.out.print_unless_json(&text)?;
+    let FollowingChanged { owner, following, .. } = document::read(&response)?;
+    if following.is_some_and(|following| !following.rights.contains("build")) {
+        say!(
+            "note: a commit that builds an image will fail, because you or the stack's owner lack the right `build`"
+        );
+        say!(
+            "note: an admin can run `covey user grant {} build`; then repeat this command",
+            printable(&owner)
+        );
+    }
     if args.waiting.wait {
         until_released(&stack, public_key.is_some(), args.waiting.timeout, session).await?;
         response["following"] = session.ask(calls::ShowFollowing { stack }).await?["following"].take();

@@ -89,8 +89,10 @@ pub(super) fn action(following: &Following, head: &Head, is_frozen: bool) -> Act
     match following.tried.as_ref().filter(|tried| tried.commit == head.commit) {
         _ if is_frozen => Action::Nothing,
         None => Action::Release,
-        Some(tried) if tried.outcome == Attempt::Running => Action::Repeat,
-        Some(_) => Action::Nothing,
+        Some(tried) if tried.outcome != Attempt::Running => Action::Nothing,
+        // New variables have reopened the commit, so its earlier release does not count.
+        Some(_) if following.failed.as_ref().is_some_and(|it| it.commit == head.commit) => Action::Release,
+        Some(_) => Action::Repeat,
     }
 }
 
@@ -124,7 +126,7 @@ pub(super) fn setback(code: Option<&ErrorCode>, text: String) -> Setback {
 
 #[cfg(test)]
 mod tests {
-    use ledger::stacks::{Previews, Tried};
+    use ledger::stacks::{FailedCommit, Previews, Tried};
 
     use super::*;
 
@@ -171,6 +173,18 @@ mod tests {
             assert_eq!(action(&following, &head("main", "aa"), false), expected);
             assert_eq!(action(&following, &head("main", "bb"), false), Action::Release);
             assert_eq!(action(&following, &head("main", "bb"), true), Action::Nothing);
+        }
+    }
+
+    #[test]
+    fn a_reopened_commit_gets_a_new_release() {
+        for (failed, expected) in [("aa", Action::Release), ("bb", Action::Repeat)] {
+            let following = Following {
+                tried: Some(Tried { commit: "aa".into(), outcome: Attempt::Running }),
+                failed: Some(FailedCommit { commit: failed.into(), ..FailedCommit::default() }),
+                ..Following::default()
+            };
+            assert_eq!(action(&following, &head("main", "aa"), false), expected);
         }
     }
 
