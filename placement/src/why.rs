@@ -20,7 +20,7 @@ use std::{
     ops::{Range, RangeInclusive},
 };
 
-use ledger::{JobRecord, UpdateState};
+use ledger::{JobRecord, UpdateState, stacks::dependencies};
 use model::{
     ids::{JobKey, NodeId},
     job::{Band, Template, document::items, eligibility::TAINT, update::Stage},
@@ -29,7 +29,7 @@ use model::{
     resources::{CPU, MEMORY, Resources},
     sizing::Shortfall,
     task::{Cause, Report, STOPPING_PREFIX, State, why_not_ready},
-    util::open_enum::OpenEnum,
+    util::{open_enum::OpenEnum, text::list},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -418,8 +418,9 @@ fn waiting_update(wanted: &DesiredJob) -> Option<String> {
             Some(format!("the update to version {number} has stopped{reason}"))
         }
         UpdateState::Queued => {
-            let after = wanted.job.as_ref().ok()?.after.join(" and ");
-            Some(format!("the update to version {number} waits until {after} is ready"))
+            let after = Vec::from_iter(dependencies(&wanted.record));
+            let verb = if after.len() == 1 { "is" } else { "are" };
+            Some(format!("the update to version {number} waits until {} {verb} ready", list(&after)))
         }
         UpdateState::Paused => Some(format!("the update to version {number} is paused")),
         UpdateState::Moving if stages.get(update.stage as usize) == Some(&Stage::Approve) => {

@@ -218,6 +218,12 @@ def previews(world):
     says(world.refused(f"stack follow {repository.http_url} --domain shop.test"), f"this deletes these previews.*{stack}")
     says(world.refused(f"up --stack {stack} --no-build", "shop"), "is the preview of the branch")
     says(world.refused(f"env set --stack {stack} GREETING=Mine"), "--previews")
+    for command in ("stack unfollow", "down"):
+        says(world.refused(f"{command} {stack}"), "delete its branch")
+    says(world.covey(f"stack show {stack}"), "a preview of the branch feature/login of shop")
+    says(world.covey("stack ls"), "PREVIEW OF")
+    says(world.covey("image ls --json"), f"{stack}-web")
+    says(world.refused("rm --force shop-covey-follow"), "covey stack unfollow shop")
 
     # Only the idle time is the branch's wish. It would otherwise be ten minutes.
     says(world.covey(f"job show {stack}-web --json"), r'"min": ?0\b')
@@ -241,6 +247,7 @@ def previews(world):
     repository.serve_http()
     world.until(lambda: stack not in volumes(), "the preview's volumes to go")
     world.until(lambda: world.jobs() == {"shop-web", "shop-covey-follow"}, "the preview's jobs to go")
+    world.until(lambda: f"{stack}-web" not in world.covey("image ls --json"), "the preview's image to go")
     world.no_problem(CANNOT_CHECK)
     same(world.get("https://shop.test/"), "Welcome to our shop")
     world.covey("exec shop-web -- test -e /data/real-order")

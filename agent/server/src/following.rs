@@ -19,7 +19,7 @@ use ledger::{
     Command, Ledger,
     stacks::{Attempt, FollowStep, Following, NewSecret, Report, StackKey, credential_of, follower_of},
 };
-use model::{error::Refusal, ids::Principal};
+use model::{error::Refusal, ids::Principal, preview::REMOVAL_HINT};
 
 use self::start::{begin_command, follower_document, propose_as_cell};
 use crate::{
@@ -127,6 +127,7 @@ impl ChangeHandler for calls::UnfollowStack {
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let stack = cx.key(&self.stack);
+        cx.ledger().check_not_preview(&stack).map_err(|why| why.with_hint(REMOVAL_HINT))?;
         if cx.ledger().previous_answer(&cx.stamp).is_none() && cx.ledger().following(&stack).is_none() {
             return Err(not_followed(&stack).into());
         }
@@ -187,7 +188,8 @@ pub(crate) fn shown(ledger: &Ledger, stack: &StackKey) -> FollowingShown {
             following: ledger.following(key).cloned(),
         })
     });
-    FollowingShown { following: ledger.following(stack).cloned(), previews: previews.collect() }
+    let preview_of = ledger.stack_copy(stack).filter(|it| it.preview.is_some()).map(|it| it.original.clone());
+    FollowingShown { following: ledger.following(stack).cloned(), preview_of, previews: previews.collect() }
 }
 
 fn changed(cx: &Context<'_>, stack: StackKey) -> FollowingChanged {

@@ -24,8 +24,9 @@ pub fn start(
         supervisor.spawn("https", http::serve_https(port, server.clone()));
     }
     let shared = server.clone();
-    supervisor
-        .spawn("removal of copies", async move { removal::run(&shared.common, &shared.local_volumes).await });
+    supervisor.spawn("removal of copies", async move {
+        removal::run(&shared.common, &shared.local_volumes, &shared.images).await
+    });
     let tags = Tags {
         common: server.common.clone(),
         images: server.images.clone(),

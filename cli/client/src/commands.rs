@@ -282,7 +282,7 @@ async fn request_job(verb: Job, session: &Session) -> Result<(), Failure> {
     match verb {
         // `run` handles this: it sends no request.
         Job::Schema { .. } => Ok(()),
-        Job::Render(args) => render::render(args, session).await,
+        Job::Render(args) => render::render(*args, session).await,
         Job::Endpoints(args) => events::endpoints(args, session).await,
         Job::Trigger(args) => trigger::trigger(args, session).await,
         Job::Pause(args) => update::control(args.job, UpdateVerb::Pause, session).await,

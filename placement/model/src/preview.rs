@@ -12,6 +12,8 @@ pub const MAX_PREVIEWS: usize = 10;
 pub(crate) const HOST_SEPARATOR: &str = "--";
 /// Leaves room for `NAME--` in a DNS label.
 const MAX_LABEL: usize = 40;
+/// Tells a user who wants to get rid of a preview how to do that.
+pub const REMOVAL_HINT: &str = "to remove the preview and its volumes, delete its branch in the repository";
 /// Leaves room for `-covey-follow` in the name of a job.
 const MAX_STACK_NAME: usize = 50;
 const HASH_DIGITS: usize = 6;

@@ -95,6 +95,9 @@ impl Active {
                 .unwrap_or_default(),
             stack: job.and_then(|job| job.labels.get(STACK_LABEL).cloned()),
             copy_of: stack.and_then(|stack| stack.copy.as_ref()).map(|copy| copy.original.clone()),
+            is_preview: stack
+                .and_then(|stack| stack.copy.as_ref())
+                .is_some_and(|copy| copy.preview.is_some()),
             release: stack.and_then(|stack| stack.current()).map(|release| release.number),
             failed_release: stack.and_then(|stack| stack.failed_release()).map(|release| release.number),
             stopped: wanted.record.stopped_tasks().count() as u32,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use agent_control::{errors::no_quorum, volumes::LocalVolumes};
+use agent_images::Images;
 use api::calls;
 use host::clock;
 use ledger::{
@@ -26,7 +27,7 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs on every node, and acts while that node is the placer.
-pub(crate) async fn run(common: &Common, local_volumes: &LocalVolumes) {
+pub(crate) async fn run(common: &Common, local_volumes: &LocalVolumes, images: &Images) {
     let cell = &common.cell;
     loop {
         cell.wait_until(|| cell.state().stacks.values().any(|stack| stack.copy.is_some())).await;
@@ -49,15 +50,20 @@ pub(crate) async fn run(common: &Common, local_volumes: &LocalVolumes) {
             let _ = cell.propose(Command::Copy { stack, step: CopyStep::Expire }).await;
         }
         for stack in ended {
-            if let Err(why) = finish(common, local_volumes, &stack).await {
+            if let Err(why) = finish(common, local_volumes, images, &stack).await {
                 tracing::debug!("the copy {stack} is not removed yet: {}", why.message);
             }
         }
     }
 }
 
-/// Deletes the volumes of a copy, and then its record.
-async fn finish(common: &Common, local_volumes: &LocalVolumes, stack: &StackKey) -> Result<(), Refusal> {
+/// Deletes the volumes of a copy and the images of a preview, and then its record.
+async fn finish(
+    common: &Common,
+    local_volumes: &LocalVolumes,
+    images: &Images,
+    stack: &StackKey,
+) -> Result<(), Refusal> {
     let keys = common.cell.state().volumes_of_copy(stack);
     let mut result = Ok(());
     for key in &keys {
@@ -67,6 +73,13 @@ async fn finish(common: &Common, local_volumes: &LocalVolumes, stack: &StackKey)
     let ledger = common.cell.state();
     // Without this check, each round would write an entry while a record remains.
     if keys.iter().all(|key| ledger.volumes.get(key).is_none()) {
+        // A built image is named after its job. Like `covey image rm`, this spares a name that another job uses.
+        let preview = ledger.stack_copy(stack).filter(|copy| copy.preview.is_some());
+        for job in preview.map(|copy| copy.jobs.clone()).unwrap_or_default() {
+            if let Err(why) = Box::pin(images.remove_own(&job, &stack.owner)).await {
+                tracing::debug!("the image {job} of the preview {stack} is not removed: {}", why.message);
+            }
+        }
         common.cell.commit(Command::Copy { stack: stack.clone(), step: CopyStep::Forget }, no_quorum).await?;
     }
     Ok(())

@@ -40,7 +40,7 @@ pub(crate) enum Job {
     Abort(Proceed),
     Trigger(update::Trigger),
     Endpoints(Endpoints),
-    Render(Render),
+    Render(Box<Render>),
     /// Print the JSON Schema of job files, for completion and validation in editors
     #[command(
         after_help = "Examples:\n  covey job schema > job.schema.json\n  covey job schema --markdown | less"

@@ -15,7 +15,11 @@ pub(crate) fn describe(shown: &FollowingShown, now: SystemTime) -> String {
     let branch = source.branch.as_ref().map_or("the default branch".to_owned(), text);
     let every = format_duration(source.every_ms);
     let checked = following.checked_ms.map_or("never".to_owned(), |at_ms| ago(at_ms, now));
-    let mut lines = paragraph(&format!("follows {branch} of {}, every {every}", text(&source.url)));
+    let mut lines = String::new();
+    if let Some(original) = &shown.preview_of {
+        lines += &paragraph(&format!("this stack is a preview of the branch {branch} of {}", text(original)));
+    }
+    lines += &paragraph(&format!("follows {branch} of {}, every {every}", text(&source.url)));
     lines += &format!("last checked: {checked}\n");
     if let Some(trouble) = &following.trouble {
         lines += &format!("the checks began to fail {}:\n", ago(trouble.since_ms, now));

@@ -22,7 +22,8 @@ use super::{
 
 pub(crate) fn list(list: &List<StackSummary>) -> String {
     let has_ports = list.items.iter().any(|stack| !stack.published.is_empty());
-    let has_copies = list.items.iter().any(|stack| stack.copy_of.is_some());
+    let has_copies = list.items.iter().any(|stack| stack.copy_of.is_some() && !stack.is_preview);
+    let has_previews = list.items.iter().any(|stack| stack.is_preview);
     let table = Table::new(&list.items)
         .style(|stack| RowStyle::of_job(&stack.state))
         .column("NAME", |stack| full_name(&stack.owner, &stack.name, None))
@@ -31,7 +32,12 @@ pub(crate) fn list(list: &List<StackSummary>) -> String {
         .column(">JOBS", |stack| text(stack.jobs.len()))
         .column(">COUNT", |stack| text(stack.count))
         .column(">RUNNING", |stack| text(stack.running))
-        .column_if(has_copies, "COPY OF", |stack| text(stack.copy_of.as_deref().unwrap_or("-")))
+        .column_if(has_copies, "COPY OF", |stack| {
+            optional(stack.copy_of.as_ref().filter(|_| !stack.is_preview))
+        })
+        .column_if(has_previews, "PREVIEW OF", |stack| {
+            optional(stack.copy_of.as_ref().filter(|_| stack.is_preview))
+        })
         .column_if(has_ports, "PUBLISHED", |stack| joined(&stack.published, " "));
     let mut lines = table.render("no stacks; `covey run compose.yaml` creates one");
     for stack in &list.items {
@@ -75,7 +81,9 @@ pub(crate) fn details(stack: &Single<StackDetails>, now: SystemTime) -> String {
     for (label, value) in [("message", &release.message), ("commit", &release.commit)] {
         lines.extend(value.as_ref().map(|value| paragraph(&format!("{label}: {}", printable(value)))));
     }
-    if let Some(original) = stack.document.jobs.iter().find_map(|job| job.copy_of.as_ref()) {
+    if let Some(original) =
+        stack.document.jobs.iter().find_map(|job| job.copy_of.as_ref().filter(|_| !job.is_preview))
+    {
         lines += &paragraph(&format!("this stack is a confined copy of {}", text(original)));
     }
     for (job, keys) in &release.edited {
@@ -121,6 +129,16 @@ pub(crate) fn history(list: &List<ReleaseItem>, now: SystemTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_follower_and_a_build_list_their_stack_but_do_not_count() {
+        let follower = JobSummary { name: "shpo-covey-follow".into(), running: 1, ..JobSummary::default() };
+        let labels = [(model::job::stack::STACK_LABEL.to_owned(), "shop".to_owned())].into();
+        let build = JobSummary { name: "shop-covey-build".into(), labels, ..follower.clone() };
+        let stacks = StackSummary::of_jobs(list_of(vec![follower, build])).items;
+        let rows: Vec<_> = stacks.iter().map(|it| (it.name.as_str(), it.jobs.len(), it.running)).collect();
+        assert_eq!(rows, [("shop", 0, 0), ("shpo", 0, 0)]);
+    }
 
     #[test]
     fn a_failed_release_is_noted_once_for_all_jobs_of_its_stack() {

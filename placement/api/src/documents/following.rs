@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 pub struct FollowingShown {
     /// Null unless the stack follows a branch.
     pub following: Option<Following>,
+    /// If the stack is a preview, the name of the stack whose branch it runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preview_of: Option<String>,
     pub previews: Vec<PreviewItem>,
 }
 

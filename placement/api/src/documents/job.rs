@@ -47,6 +47,9 @@ pub struct JobSummary {
     /// If the job's stack is a copy, the name of its original.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<String>,
+    /// Whether that copy is the preview of a branch, which has none of the original's data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_preview: bool,
     /// The release that the job's stack is on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release: Option<u64>,

@@ -44,7 +44,7 @@ public_fields! {
     JobSummary {
         name, owner, uid, band, priority, kind, count, running, pending, stopped, version, state, reason,
         labels, published, excluded, created, changed, ready, restarts, image, urls, cell_addresses, stack,
-        pruned, backup_problem, release, failed_release, copy_of
+        pruned, backup_problem, release, failed_release, copy_of, is_preview
     }
     ReadVersion { uid, version, revision }
     Task {

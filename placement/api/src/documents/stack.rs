@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ledger::stacks::{Outcome, ReleaseKind, ReleaseState};
-use model::job::stack::STACK_LABEL;
+use ledger::stacks::{FOLLOWER_SUFFIX, Outcome, ReleaseKind, ReleaseState};
+use model::job::{builder, stack::STACK_LABEL};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +31,9 @@ pub struct StackSummary {
     /// If the stack is a copy, the name of its original.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<String>,
+    /// Whether that copy is the preview of a branch, which has none of the original's data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_preview: bool,
     /// The release that the stack is on.
     pub release: Option<u64>,
     /// A release that has failed or was rolled back, unless a later one is done.
@@ -38,14 +41,17 @@ pub struct StackSummary {
 }
 
 impl StackSummary {
-    /// Groups a list of jobs by their stacks.
+    /// Groups a list of jobs by their stacks. A follower or a build makes its stack appear, but does not count as its job.
     pub fn of_jobs(jobs: List<JobSummary>) -> List<StackSummary> {
         let List { as_of, coverage, items } = jobs;
         let mut by_stack = BTreeMap::<_, Vec<JobSummary>>::new();
         // Skip scheduled runs, which are handled together with their job.
         for job in items.into_iter().filter(|job| !job.name.contains('.')) {
-            let Some(stack) = job.labels.get(STACK_LABEL) else { continue };
-            by_stack.entry((job.owner.clone(), stack.clone())).or_default().push(job);
+            let label = job.labels.get(STACK_LABEL).map(String::as_str);
+            let Some(stack) = label.or(job.name.strip_suffix(FOLLOWER_SUFFIX)) else { continue };
+            let is_member = label.is_some() && job.name != builder::name(stack);
+            let members = by_stack.entry((job.owner.clone(), stack.to_owned())).or_default();
+            members.extend(is_member.then_some(job));
         }
         let items = by_stack.into_iter().map(|((owner, name), jobs)| StackSummary::new(owner, name, &jobs));
         List { as_of, coverage, items: items.collect() }
@@ -61,12 +67,13 @@ impl StackSummary {
         StackSummary {
             name,
             owner,
-            state: state.unwrap_or(Running).into(),
+            state: state.unwrap_or(if jobs.is_empty() { Waiting } else { Running }).into(),
             count: active().map(|job| job.count).sum(),
             running: active().map(|job| job.running).sum(),
             jobs: jobs.iter().map(|job| job.name.clone()).collect(),
             published: jobs.iter().flat_map(|job| job.published.clone()).collect(),
             copy_of: jobs.iter().find_map(|job| job.copy_of.clone()),
+            is_preview: jobs.iter().any(|job| job.is_preview),
             release: jobs.iter().find_map(|job| job.release),
             failed_release: jobs.iter().find_map(|job| job.failed_release),
         }

@@ -178,6 +178,7 @@ fn job_row(kind: Kind) -> JobSummary {
         failed_release: None,
         backup_problem: None,
         copy_of: None,
+        is_preview: false,
         pending: 1,
         stopped: 0,
         pruned: false,

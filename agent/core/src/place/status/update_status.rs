@@ -7,6 +7,7 @@ use model::{
     job::{Job, quantity::format_duration, update::Stage},
     obstacle::Infeasible,
     task::{GateVerdict, State, why_not_ready},
+    util::text::list,
 };
 use placement::intent::DesiredJob;
 
@@ -98,7 +99,10 @@ impl Active {
             }
             (UpdateState::Queued, _) => {
                 let others = Vec::from_iter(dependencies(&wanted.record));
-                format!("waits until {} is ready and has its new version", others.join(" and "))
+                match others.as_slice() {
+                    [one] => format!("waits until {one} is ready and has its new version"),
+                    many => format!("waits until {} are ready and have their new versions", list(many)),
+                }
             }
             (UpdateState::Paused, _) => {
                 format!("paused: {progress}; `covey job resume {name}` resumes the update")

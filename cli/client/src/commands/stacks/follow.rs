@@ -159,7 +159,8 @@ async fn until_released(
     session: &Session,
 ) -> Result<(), Failure> {
     let hint = format!(
-        "`covey stack show {stack}` shows its status, and `covey logs {stack}{FOLLOWER_SUFFIX}` the details"
+        "`covey stack show {stack}` shows its status, and `covey logs {stack}{FOLLOWER_SUFFIX}` the details; \
+         it keeps following the repository until you run `covey stack unfollow {stack}`"
     );
     let waiter =
         Waiter::new(format!("{stack} still follows the repository"), hint).tolerating_outages(OUTAGE_TIMEOUT);
@@ -171,7 +172,10 @@ async fn until_released(
             }
             shown => shown?.document,
         };
-        let following = shown.following.ok_or_else(|| waiter.unsettled(format!("{stack} was unfollowed")))?;
+        let following = shown.following.ok_or_else(|| Failure::Unsettled {
+            message: format!("{stack} was unfollowed"),
+            hint: "`covey stack follow URL` follows it again".to_owned(),
+        })?;
         match (following.trouble, following.checked_ms.and(following.tried)) {
             (Some(trouble), _) if has_new_key => {
                 waiter.show(format!(

@@ -1,6 +1,6 @@
 //! What a preview gets that other copies do not: routes at its own hosts, and sleep (docs/following.md).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ use crate::{
 /// The length of `NAME` in `NAME--LABEL`, without a number that makes it unique.
 const MAX_HOST_PREFIX: usize = 16;
 
-/// Like [`confine`], but keeps the job's routes if all are the preview's own, and lets the job sleep if it can.
+/// Like [`confine`], but keeps the job's routes if all are the preview's own, publishes no port, and lets the job sleep if it can.
 pub fn confine_preview(
     document: &mut Value,
     confinement: &Confinement<'_>,
@@ -32,6 +32,7 @@ pub fn confine_preview(
     if let Some(domain) = domain {
         document["domain"] = domain;
     }
+    unpublish(document);
     let mut sleeping = document.clone();
     sleeping["count"] = json!({"min": 0, "max": 1});
     if let Some(idle) = idle {
@@ -43,6 +44,20 @@ pub fn confine_preview(
         *document = sleeping;
     }
     left_out
+}
+
+/// A published port would bypass the proxy's TLS and `auth`. A job with only UDP ports keeps them on the loopback address,
+/// because nothing else records that no connection can wake it.
+fn unpublish(document: &mut Value) {
+    let udp_only = Job::from_document(document).ok().filter(|job| !job.has_tcp_port());
+    let ports = udp_only.iter().flat_map(|job| &job.publish);
+    let local: BTreeSet<String> = ports.map(|port| format!("127.0.0.1::{}/udp", port.target)).collect();
+    let Some(job) = document.as_object_mut() else { return };
+    if local.is_empty() {
+        job.remove("publish");
+    } else {
+        job.insert("publish".into(), json!(local));
+    }
 }
 
 fn is_own_route(route: &Route, confinement: &Confinement<'_>, preview: &Preview) -> bool {
@@ -130,8 +145,6 @@ fn parse(item: &Value) -> Option<Route> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use std::collections::BTreeSet;
-
     use super::*;
 
     fn preview() -> Preview {
@@ -198,5 +211,18 @@ mod tests {
         assert_eq!(worker["count"], 2);
         assert_eq!(admin.get("domain"), None);
         assert_eq!(web["domain"], json!(["a.example.org=p80"]));
+        for service in [admin, web] {
+            assert_eq!(service.get("publish"), None);
+            assert_eq!(service["task"]["ports"], json!(["p80=80"]));
+            assert_eq!(service["count"], json!({"min": 0, "max": 1}));
+        }
+    }
+
+    #[test]
+    fn a_service_with_only_udp_ports_stays_awake_and_local() {
+        let task = json!({"image": "dns:1", "ports": ["p53=53"]});
+        let dns = confined(json!({"name": "dns", "count": 1, "publish": ["53:53/udp"], "task": task}));
+        assert_eq!(dns["publish"], json!(["127.0.0.1::53/udp"]));
+        assert_eq!(dns["count"], 1);
     }
 }

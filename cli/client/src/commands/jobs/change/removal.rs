@@ -4,7 +4,8 @@ use api::{
     JobName, calls,
     documents::{change::Changed, job::JobSummary},
 };
-use model::{error::ErrorCode, ids::base_name, job::stack::STACK_LABEL};
+use ledger::stacks::{FOLLOWER_SUFFIX, follower_of};
+use model::{error::ErrorCode, ids::base_name, job::stack::STACK_LABEL, preview::REMOVAL_HINT};
 
 use super::{Outcomes, about_volumes};
 use crate::{
@@ -34,10 +35,14 @@ pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
     }
     args.targets.check_whole_jobs().map_err(Failure::Arguments)?;
     let jobs = session.read(calls::ListJobs {}).await?.items;
-    if args.data.volumes
-        && let Some(stack) = removed_stack(&args, &jobs, session).await?
-    {
-        return stack::remove_leftover_volumes(&stack, args.data, session).await;
+    if let Some(stack) = removed_stack(&args, &jobs, session).await? {
+        let follower = follower_of(&stack.key(current_user()));
+        if jobs.iter().any(|job| job.owner == follower.owner && job.name == follower.name) {
+            check_not_followed(&stack, session).await?;
+        }
+        if args.data.volumes {
+            return stack::remove_leftover_volumes(&stack, args.data, session).await;
+        }
     }
     let mut resolved = resolve_among(&args.targets, &jobs, session).await?;
     if args.ended && !resolved.items.iter().all(Item::has_ended) {
@@ -47,6 +52,13 @@ pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
     }
     for stack in &resolved.stacks {
         check_not_followed(stack, session).await?;
+    }
+    // Otherwise, `--force` would stop a follower that it then cannot remove.
+    for item in resolved.items.iter().filter(|item| item.source == Source::Name) {
+        if let Some(name) = item.target.job.name.strip_suffix(FOLLOWER_SUFFIX) {
+            let stack = JobName { owner: item.target.job.owner.clone(), name: name.to_owned() };
+            check_not_followed(&stack, session).await?;
+        }
     }
     if !args.force {
         spare_active_jobs(&mut resolved, &args, &jobs)?;
@@ -91,11 +103,13 @@ pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
 /// The next commit would bring a followed stack back.
 async fn check_not_followed(stack: &JobName, session: &Session) -> Result<(), Failure> {
     let shown = session.try_read(calls::ShowFollowing { stack: stack.clone() }).await;
-    if shown.is_none_or(|shown| shown.document.following.is_none()) {
-        return Ok(());
+    let Some(shown) = shown.filter(|shown| shown.document.following.is_some()) else { return Ok(()) };
+    if shown.document.preview_of.is_some() {
+        let message = format!("{stack} is the preview of a branch");
+        return Err(Failure::new(ErrorCode::Conflict, message, Some(REMOVAL_HINT)));
     }
     let message = format!("{stack} follows a git branch, so the next commit would deploy it again");
-    let hint = format!("first run `covey stack unfollow {stack}`; to remove a preview, delete its branch");
+    let hint = format!("first run `covey stack unfollow {stack}`");
     Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)))
 }
 
@@ -158,9 +172,10 @@ async fn stop_and_wait(resolved: &Resolved, args: &Rm, session: &Session) -> Res
     wait_for(Goal::Stopped, &stopping, waiting, session).await
 }
 
+/// Replaces the advice to stop the job. Other conflicts keep their hints.
 fn with_force_hint(mut failure: Failure, target: &Target) -> Failure {
     if let Failure::Refused(refusal) = &mut failure
-        && refusal.code == ErrorCode::Conflict
+        && refusal.hint.as_deref().is_some_and(|hint| hint.starts_with("stop it first"))
     {
         refusal.hint = Some(format!("`covey rm --force {target}` stops it first"));
     }
