@@ -221,6 +221,8 @@ def proxy_sheds(cell):
     # This stands in for costly connections.
     ballast = int(Path("/sys/fs/cgroup", limit).read_text()) * 80 // 100
     cell.spawn(f"covey exec {traffic.PROXY} -- sh -c 'dd if=/dev/zero bs={ballast} count=1 | sleep 999'")
+    usage = Path("/sys/fs/cgroup", limit.replace("limit_in", "usage_in").replace(".max", ".current"))
+    cell.until(lambda: int(usage.read_text()) >= ballast, "the ballast")
     traffic.hoard(cell, 1)
     problem = cell.expect(r"it has almost run out of memory", "doctor")
     cell.follow(in_sentence(problem, r"covey set \S+ \S+"), "covey", {"SIZE": "2GiB"})

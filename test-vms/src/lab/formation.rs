@@ -155,6 +155,8 @@ impl Lab {
             // The agent can serve this request without any other node.
             Ok(match self.covey(host, &["endpoints"]) {
                 Ok(_) => Ok(()),
+                // A removed node refuses it as soon as it has heard from the cell.
+                Err(why) if why.to_string().contains("was removed from the cell") => Ok(()),
                 Err(why) => Err(self.retry_reason(host, why)?),
             })
         });
