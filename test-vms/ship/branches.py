@@ -216,7 +216,8 @@ def previews(world):
     same(world.covey(f"exec {stack}-web -- sh -c 'echo $STOLEN; ls /data'").split(), ["nothing", "starts"])
 
     says(world.refused(f"stack follow {repository.http_url} --domain shop.test"), f"this deletes these previews.*{stack}")
-    says(world.refused(f"up --stack {stack} --no-build", "shop"), "is the preview of the branch")
+    world.write("mine", {"compose.yaml": "services: { mine: { image: 'base:lab' } }"})
+    says(world.refused(f"up --stack {stack}", "mine"), "is the preview of the branch")
     says(world.refused(f"env set --stack {stack} GREETING=Mine"), "--previews")
     for command in ("stack unfollow", "down"):
         says(world.refused(f"{command} {stack}"), "delete its branch")

@@ -236,7 +236,8 @@ class Repository:
         home = self.world.cell.directory
         self.world.sh(f"mkdir -p /run/sshd; test -e {host_key} || ssh-keygen -q -t ed25519 -N '' -f {host_key}")
         self.world.sh(INSTALL_SSHD)
-        settings = f"-o AuthorizedKeysFile={home}/deploy-keys -o StrictModes=no -o PasswordAuthentication=no -o PidFile=none"
+        # With another home, the shell does not run this machine's .bashrc.
+        settings = f"-o SetEnv=HOME={home} -o AuthorizedKeysFile={home}/deploy-keys -o StrictModes=no -o PasswordAuthentication=no -o PidFile=none"
         return self.world.serve(f"/usr/sbin/sshd -D -f /dev/null -p 2222 -h {home}/{host_key} {settings}", 2222)
 
     def admit(self, output):

@@ -192,8 +192,11 @@ impl Failure {
             Failure::Refused(refusal) => return refusal.clone(),
             Failure::Other { code, hint, .. } => (code.clone(), hint.as_deref()),
             Failure::JobFile(why) => (ErrorCode::Invalid, why.hint()),
+            Failure::Configuration(errors) => {
+                (ErrorCode::Invalid, errors.first().and_then(JobFileError::hint))
+            }
             // Their messages already say what to do.
-            Failure::Arguments(_) | Failure::Configuration(_) => (ErrorCode::Invalid, None),
+            Failure::Arguments(_) => (ErrorCode::Invalid, None),
             Failure::Context(_) | Failure::Token(_) => (ErrorCode::Invalid, None),
             Failure::Connect { source, .. } => match source.kind() {
                 ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
