@@ -290,8 +290,6 @@ async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
         "image rm",
         "stack follow",
         "stack unfollow",
-        // Only the follower of the stack may report.
-        "stack follow (report)",
         "alert set",
         "alert rm",
         "token ls",
