@@ -10,6 +10,7 @@ use ledger::stacks::{Attempt, FOLLOWER_SUFFIX, Followed, Previews, Tried};
 use model::{error::ErrorCode, preview};
 use ssh_key::{LineEnding, PrivateKey, private::Ed25519Keypair};
 
+use super::wait::OUTAGE_TIMEOUT;
 use crate::{
     args::{jobs::follow::Follow, values::times::DurationArg},
     commands::waiting::{Step, Waiter},
@@ -22,8 +23,6 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long to keep waiting while no node responds.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The address of a repository.
 #[derive(Debug, PartialEq)]
