@@ -96,7 +96,10 @@ pub(super) async fn follow(args: Follow, session: &Session) -> Result<(), Failur
     let before = shown.following.filter(|before| before.source.url == repository.url);
     let pattern = args.previews.as_ref().filter(|_| before.is_some());
     let mut dropped = shown.previews;
-    dropped.retain(|it| pattern.is_none_or(|pattern| !preview::matches(pattern, &it.branch)));
+    let keeps_preview = |branch: &String| {
+        args.branch.as_ref() != Some(branch) && pattern.is_some_and(|it| preview::matches(it, branch))
+    };
+    dropped.retain(|it| !keeps_preview(&it.branch));
     confirm_deletion(&dropped, args.yes)?;
     let old_key = before.and_then(|before| before.public_key);
     let new_key = (repository.uses_ssh() && old_key.is_none()).then(|| DeployKey::generate(&stack.name));
@@ -178,7 +181,7 @@ async fn until_released(
         match (following.trouble, following.checked_ms.and(following.tried)) {
             (Some(trouble), _) if has_new_key => {
                 waiter.show(format!(
-                    "waiting for the deploy key: {}",
+                    "waiting for the deploy key and the branch: {}",
                     printable(&trouble.text.replace('\n', " "))
                 ));
             }

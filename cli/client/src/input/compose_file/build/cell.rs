@@ -59,7 +59,9 @@ pub(super) async fn build(
         }
         let termination = Termination::catch();
         let task = match start(stack, architecture, &termination, session).await {
-            Err(Failure::Refused(refusal)) => return Ok(Outcome::NotStarted(refusal)),
+            Err(Failure::Refused(refusal)) if is_lasting(&refusal) => {
+                return Ok(Outcome::NotStarted(refusal));
+            }
             started => started?,
         };
         let done = tokio::select! {
@@ -74,6 +76,14 @@ pub(super) async fn build(
         done?;
     }
     Ok(Outcome::Built)
+}
+
+/// Whether the cell cannot build at all, as opposed to being busy or without a placer.
+fn is_lasting(refusal: &Refusal) -> bool {
+    matches!(
+        refusal.code,
+        ErrorCode::Denied | ErrorCode::Unsupported | ErrorCode::NotFound | ErrorCode::Invalid
+    )
 }
 
 fn cancelled() -> Failure {
