@@ -2,7 +2,7 @@
 
 use ledger::{
     Ledger,
-    stacks::{Attempt, FailedCommit, Following, OUTPUT_HEADING, StackKey},
+    stacks::{FailedCommit, Following, OUTPUT_HEADING, StackKey},
 };
 use model::{
     ids::JobKey,
@@ -48,11 +48,8 @@ fn failed_commit(ledger: &Ledger, stack: &StackKey, failed: &FailedCommit) -> Op
 }
 
 fn unchecked(stack: &StackKey, following: &Following, now_ms: u64) -> Option<Problem> {
-    // A follower does not check while it builds or releases a commit.
-    let is_busy = following.tried.as_ref().is_some_and(|tried| tried.outcome == Attempt::Running);
     let (since_ms, why) = match &following.trouble {
         Some(trouble) => (trouble.since_ms, one_line(&trouble.text)),
-        None if is_busy => return None,
         None => (following.reported_ms, "its follower does not report".to_owned()),
     };
     let most_ms = following.source.every_ms.saturating_mul(MAX_MISSED_CHECKS).max(MAX_SILENCE_MS);
