@@ -33,7 +33,8 @@ fn a_parsed_job_has_the_settings_that_the_table_of_keys_declares() {
     let now = json!({"name": "web", "stack": "shop", "task": {"image": "new"}, "require": ["a=b"], "cell": "east",
         "count": {"min": 3, "max": 5}, "parallelism": 2, "labels": {"a": "b"}, "max_unavailable": 2, "update": {"watch": "1s"},
         "alert": [{"name": "high", "metric": "m", "above": 1}], "after": ["db"], "rebalance": false, "domain": "a.org",
-        "allow": ["bob"], "backup": {"keep": 2}, "before_backup": ["sync"], "aliases": ["w"], "publish": ["80:80"]});
+        "allow": ["bob"], "backup": {"keep": 2}, "before_backup": ["sync"], "aliases": ["w"], "publish": ["80:80"],
+        "pull_every": "1h"});
     for key in JOB.known.iter().filter(|key| key.is_job_setting) {
         assert!(now.get(key.name).is_some(), "add `{}` to this test", key.name);
     }
