@@ -215,8 +215,11 @@ impl Active {
             && node.status == NodeStatus::Live
             && !record.renaming
             && reported(node, key).is_none();
-        let is_unused = job.is_none_or(|wanted| wanted.record.is_ended());
-        if is_absent && is_unused && (current.names.is_empty() || record.set_aside_from.is_some()) {
+        // A short step can end before its node has reported the volumes, which other jobs go on using.
+        let is_unused = || {
+            job.is_none_or(|wanted| wanted.record.is_ended()) && self.ledger.mounted_volumes(key).is_empty()
+        };
+        if is_absent && (current.names.is_empty() || record.set_aside_from.is_some()) && is_unused() {
             return Some(VolumeChange::Forget);
         }
         let mut others = known.reported.into_iter().filter(|copy| copy.node != current.node);
