@@ -110,8 +110,11 @@ def kinds():
 
 
 def editor():
-    shop = {"text": "name: shop\nservices:\n  web: {image: 'hello:1', scale: 0, environment: {KEY: private}}\n"}
-    assert call("POST", "/editor/preview", {"text": shop["text"] + "include: [/etc/passwd]"})["errors"][0]["line"] == 4
+    compose = {"files": {"compose.yaml": "services:\n  web: {image: 'hello:1', scale: 0, command: '${MODE:?}'}\n"}}
+    assert call("POST", "/stacks/{owner}/{name}/plan", compose, name="new")["missing"][0]["name"] == "MODE"
+    assert call("POST", "/stacks/{owner}/{name}/plan", compose | {"set": {"MODE": "a"}}, name="new")["diff"]["jobs"]
+    assert "New stack" in call("POST", "/editor/preview", {"text": "services: {}"})["errors"][0]["hint"]
+    shop = {"text": "name = 'shop-web'\nstack = 'shop'\ncount = 0\ntask = {image = 'hello:1', env = {KEY = 'private'}}\n"}
     assert call("POST", "/editor/preview", shop)["diff"]["jobs"][0]["job"] == "shop-web"
     call("POST", "/editor/apply", shop)
     call("POST", "/editor/apply", shop, status=409)

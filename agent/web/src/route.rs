@@ -86,6 +86,8 @@ pub(crate) struct Route {
     /// The schema of the data in the route's events.
     pub(crate) events: Option<SchemaOf>,
     pub(crate) is_for_page: bool,
+    /// Whether the page's keys may use `show_env`.
+    shows_env_to_page: bool,
     /// Whether the request carries a one-time code instead of a key.
     pub(crate) takes_code: bool,
     handler: Handler,
@@ -112,6 +114,7 @@ impl Route {
             answers,
             events: None,
             is_for_page,
+            shows_env_to_page: false,
             takes_code: false,
             handler,
         }
@@ -148,6 +151,11 @@ impl Route {
     /// Allows the page's keys to use this route. This is the default for a GET.
     pub(crate) fn for_page(self) -> Route {
         Route { is_for_page: true, ..self }
+    }
+
+    /// Allows the page's keys to use `show_env` on this route, unless they are read-only.
+    pub(crate) fn shows_env_to_page(self) -> Route {
+        Route { shows_env_to_page: true, ..self }
     }
 
     /// Denies this route to the page's keys, because its response contains the values of environment
@@ -227,7 +235,7 @@ impl Route {
         query.only(&names(&self.query), "parameter")?;
         body.only(&names(&self.body), "field")?;
         let show_env = query.get("show_env", Some(false))?;
-        if client.is_page() && (show_env || !self.is_for_page) {
+        if client.is_page() && ((show_env && !self.shows_env_to_page) || !self.is_for_page) {
             let what = if show_env { "show_env".into() } else { format!("{} {}", self.method, self.path) };
             let hint = "use the command line, or a key from `covey ui --key`";
             return Err(Refusal::denied(format!("a web UI key may not use {what}"), hint));

@@ -68,6 +68,7 @@ const CALLS: &str = r#"
 {"secrets": {"list_secrets": {}}}
 {"sources": {"show_source": {"stack": {"owner": "ann", "name": "none"}}}}
 {"sources": {"list_variables": {"stack": {"owner": "ann", "name": "none"}}}}
+{"sources": {"plan_stack": {"stack": {"owner": "ann", "name": "none"}, "set": {"PW": "s3cret"}}}}
 {"sources": {"change_stack": {"stack": {"owner": "ann", "name": "none"}, "set": {"PW": "s3cret"}}}}
 {"sources": {"roll_back_stack": {"stack": {"owner": "ann", "name": "none"}}}}
 {"copies": {"copy_stack": {"stack": {"owner": "ann", "name": "copy"}, "from": {"owner": "ann", "name": "none"}}}}
@@ -349,7 +350,7 @@ const ENTER_BY_COMMAND: &str =
 const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
-    ShowStack ListReleases ShowSource ListVariables CopyStack StartBuild ShowFollowing ReportFollowing
+    ShowStack ListReleases ShowSource PlanStack ListVariables CopyStack StartBuild ShowFollowing ReportFollowing
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
     ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains
     ShowPropagation ShowTraffic ReadAccessLog ShowMirror ListTokens CreateApiToken RemoveToken";

@@ -72,6 +72,7 @@ fn about_jobs() -> Vec<Call> {
             owner: None,
             keep_images: false,
             builds: Vec::new(),
+            replaced: Vec::new(),
         }),
         Call::from(calls::ListFits {}),
         Call::from(calls::ListProblems {}),
@@ -207,7 +208,7 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         Call::from(calls::ListSecrets {}),
         Call::from(calls::SetSecret { secret: name(), value: Secret::encode(b"p"), by_run: true }),
         Call::from(calls::RemoveSecret { secret: name() }),
-        Call::from(calls::ShowSource { stack: name() }),
+        Call::from(calls::ShowSource { stack: name(), release: None }),
         Call::from(calls::ListVariables { stack: name(), release: Some(3), show_env: true }),
         Call::from(calls::ChangeStack {
             stack: name(),
@@ -216,6 +217,13 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
             files: [("compose.yaml".to_owned(), "services: {}".to_owned())].into(),
             read: Some(3),
             message: Some("why".into()),
+        }),
+        Call::from(calls::PlanStack {
+            stack: name(),
+            set: [("TAG".to_owned(), Secret("7".into()))].into(),
+            remove: vec!["MODE".into()],
+            files: [("compose.yaml".to_owned(), "services: {}".to_owned())].into(),
+            read: Some(3),
         }),
         Call::from(calls::RollBackStack { stack: name(), release: Some(2) }),
         Call::from(calls::CopyStack {

@@ -151,6 +151,7 @@ impl Response for propagation::Propagation {}
 impl Response for recovery::Recovered {}
 impl Response for recovery::Trusted {}
 impl Response for rotation::Rotation {}
+impl Response for sources::StackPlan {}
 impl Response for sources::StackSource {}
 impl Response for sources::StackVariables {}
 impl Response for sql::SqlCatalog {}

@@ -1,16 +1,14 @@
-//! Limits the work that a pasted file can cause. Aliases, `extends` and references all copy values, so the size of the text
+//! Limits the work that a file can cause on a server. Aliases, `extends` and references all copy values, so the size of the text
 //! is not a sufficient limit.
 
 use crate::{
-    message::{Place, Result},
+    message::Result,
     yaml::{Data, Node},
 };
 
 const MAX_VALUES: usize = 5_000;
 /// A command is split into words, and each word needs far more memory than its letters.
 const MAX_WORDS: usize = 200_000;
-/// No job's name is longer, and each begins with the name of its stack.
-const MAX_STACK_BYTES: usize = 63;
 /// The limit for the worst case, in which each value refers to the longest text, such as the content of a config.
 const MAX_COPIED_BYTES: usize = 32 << 20;
 /// The approximate memory that a copied value needs besides its text.
@@ -23,15 +21,6 @@ pub(crate) struct Budget {
     longest_text: usize,
     /// The number of `volumes_from` keys. Each can copy the mounts and configs of all other services.
     mount_copies: usize,
-}
-
-/// Checks the name of a pasted file's stack. Each service copies it, and it need not come from the text.
-pub(crate) fn check_stack_name(name: &str) -> Result {
-    if name.len() <= MAX_STACK_BYTES {
-        return Ok(());
-    }
-    let text = format!("the name of the stack is too long: {} bytes (limit {MAX_STACK_BYTES})", name.len());
-    Place::default().refuse(text, "choose a shorter name")
 }
 
 impl Budget {

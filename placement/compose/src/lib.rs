@@ -34,8 +34,9 @@ use serde_json::Value;
 pub use self::{
     message::{Message, Place, Source, clean_path},
     service::mounts::volume_names,
-    stack::{Outline, ServiceName, convert, outline, stack_name},
+    stack::{Outline, ServiceName, convert, missing_variables, outline, stack_name},
     units::job_name,
+    variables::MissingVariable,
     words::Advice,
 };
 
@@ -43,19 +44,21 @@ pub use self::{
 pub const FILL: &str = "/.covey/fill";
 /// The hint for a variable that needs a value.
 pub const UNSET_HINT: &str = "set it in the environment, or in the file .env";
+/// What to do if a server lacks a file, or would have to build an image.
+pub const NEEDS_CLIENT_HINT: &str =
+    "deploy the stack from a git URL, or with `covey up` on a machine that has its files";
 /// The key in [`Input::recreated`] that stands for all services.
 pub const ALL_SERVICES: &str = "*";
 
 /// The client's files. Paths are as the user wrote them: relative to the working directory, or absolute.
 pub trait Disk {
-    /// Whether the Compose file was pasted into the page. Such a file has no folder, and has lower limits because a server
-    /// converts it.
-    fn is_pasted(&self) -> bool {
-        false
-    }
     /// Whether a server converts the files, which limits the work that they may cause.
     fn has_budget(&self) -> bool {
-        self.is_pasted()
+        false
+    }
+    /// Whether [`Self::is_directory`] can tell if this path exists. A server knows only the paths that a client has recorded.
+    fn knows(&self, _path: &Path) -> bool {
+        true
     }
     /// Like [`Self::read`], for a disk that treats files differently by what they contain.
     fn read_as(&self, path: &Path, _: Content) -> io::Result<Vec<u8>> {

@@ -9,7 +9,7 @@ use std::{
 
 use crate::{
     Content, Disk, Input,
-    budget::{Budget, check_stack_name},
+    budget::Budget,
     merge::{merge, normalize, remove_resets},
     message::{Place, Result, Source},
     variables::{PROJECT_NAME, Variables},
@@ -44,7 +44,6 @@ fn load_files(input: &Input, disk: &dyn Disk, is_lenient: bool) -> Result<(Node,
     let first = input.files.first().map_or(Path::new(""), |file| file);
     let base = directory(first);
     let mut variables = Variables::new(input.variables.clone());
-    variables.is_pasted = disk.is_pasted();
     variables.is_lenient = is_lenient;
     variables.overrides.clone_from(&input.overrides);
     let budget = disk.has_budget().then(Budget::default);
@@ -68,10 +67,7 @@ fn load_files(input: &Input, disk: &dyn Disk, is_lenient: bool) -> Result<(Node,
     values.extend(input.stack.iter().map(|name| (PROJECT_NAME.into(), name.to_lowercase())));
     let is_named = values.contains_key(PROJECT_NAME);
     let usual_name = input.directory.to_lowercase();
-    let stack = values.entry(PROJECT_NAME.into()).or_insert_with(|| usual_name.clone());
-    if disk.is_pasted() {
-        check_stack_name(stack)?;
-    }
+    values.entry(PROJECT_NAME.into()).or_insert_with(|| usual_name.clone());
     loader.variables.values = values;
     let mut beside = ["yml", "yaml"].into_iter().filter_map(|ending| override_of(first, ending));
     let beside = beside.find(|path| input.files.len() == 1 && disk.is_directory(path) == Some(false));

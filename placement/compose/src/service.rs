@@ -489,8 +489,9 @@ impl<'a> Service<'a> {
         // with and without the sources.
         let usual = ["Dockerfile", "Containerfile"].map(|name| context.join(name));
         let files = dockerfile.as_ref().map_or(&usual[..], std::slice::from_ref);
-        let is_missing =
-            !is_url && inline.is_none() && files.iter().all(|file| project.disk.is_directory(file).is_none());
+        let is_missing = !is_url
+            && inline.is_none()
+            && files.iter().all(|file| project.disk.knows(file) && project.disk.is_directory(file).is_none());
         if is_missing && self.node.get("image").is_some() {
             let text = format!("there is no {}, so `image` is used as it is", files[0].display());
             project.note(&node.at, text);

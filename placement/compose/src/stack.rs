@@ -14,7 +14,7 @@ use crate::{
     paths::{self, NodePath, STAY_VOLUME, shared_path},
     service::{Project, Service, sidecars},
     units::{job_name, label},
-    variables::PROJECT_NAME,
+    variables::{MissingVariable, PROJECT_NAME},
     yaml::Node,
 };
 
@@ -99,6 +99,25 @@ pub fn stack_name(input: &Input, disk: &dyn Disk) -> Result<String, Vec<Message>
     Ok(name)
 }
 
+/// Returns all variables that the files use without a default, and that have no value.
+///
+/// # Errors
+/// Fails if the files cannot be loaded for another reason.
+pub fn missing_variables(
+    input: &Input,
+    disk: &dyn Disk,
+) -> Result<BTreeMap<String, MissingVariable>, Vec<Message>> {
+    let (top, mut variables) = load_for_name(input, disk).map_err(|error| vec![error])?;
+    let sections = ["secrets", "configs"].into_iter().filter_map(|kind| top.get(kind)?.entries().ok());
+    for (_, definition) in sections.flatten() {
+        let name = definition.get("environment").and_then(Node::as_text);
+        if let Some(name) = name.filter(|name| variables.get(name).is_none()) {
+            variables.record_missing(name, &definition.at);
+        }
+    }
+    Ok(variables.missing)
+}
+
 /// The names in a project's Compose files.
 #[derive(Debug, Clone)]
 pub struct Outline {
@@ -176,9 +195,6 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
         project.name.insert_str(0, NUMERIC_NAME_PREFIX);
         let text = format!("the stack is named {}, because a name must begin with a letter", project.name);
         project.note(&top.get("name").unwrap_or(top).at, text);
-    }
-    if project.name.is_empty() && project.disk.is_pasted() {
-        return top.at.refuse("the stack has no name", "add a line such as `name: shop` at the top");
     }
     if !project.name.starts_with(|c: char| c.is_ascii_lowercase()) {
         let error = top.get("name").unwrap_or(top).at.says(format!("`{}` cannot name a stack", project.name));

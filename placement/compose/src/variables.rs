@@ -21,6 +21,24 @@ const MAX_FILLED_BYTES: usize = 8 << 20;
 /// The maximum nesting depth of `${A:-${B:-…}}`.
 const MAX_DEPTH: usize = 32;
 
+/// A variable that has neither a value nor a default.
+#[derive(Debug, Default)]
+pub struct MissingVariable {
+    /// The text of `${NAME:?text}`.
+    pub message: Option<String>,
+    /// Whether the files are invalid without it. Otherwise it counts as empty.
+    pub is_required: bool,
+    /// Where the values that use it begin.
+    offsets: BTreeSet<usize>,
+}
+
+impl MissingVariable {
+    /// Whether an error is about a value that uses this variable.
+    pub fn explains(&self, error: &Message) -> bool {
+        self.offsets.contains(&error.place.span.start)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Variables {
     pub(crate) values: BTreeMap<String, String>,
@@ -28,8 +46,8 @@ pub(crate) struct Variables {
     pub(crate) defaults: BTreeSet<String>,
     /// One warning for each variable that is used but not set.
     pub(crate) warnings: Vec<Message>,
-    /// Whether the file was pasted, so that no variable can be set.
-    pub(crate) is_pasted: bool,
+    /// The variables that were used without a value or a default.
+    pub(crate) missing: BTreeMap<String, MissingVariable>,
     /// Whether a required variable may be missing.
     pub(crate) is_lenient: bool,
     /// See [`Input::overrides`](crate::Input::overrides).
@@ -40,7 +58,6 @@ pub(crate) struct Variables {
     pub(crate) used: RefCell<BTreeSet<String>>,
     /// [`Node::pwd_bytes`] for `PWD` itself, and for the variables that environment files derive from it.
     pwd_bytes: BTreeMap<String, usize>,
-    unset: BTreeSet<String>,
     filled_bytes: usize,
 }
 
@@ -78,6 +95,12 @@ impl Variables {
         let used = self.used.borrow();
         let names = used.iter().filter(|name| ![PROJECT_NAME, "PWD"].contains(&name.as_str()));
         names.filter_map(|name| Some((name.clone(), self.values.get(name)?.clone()))).collect()
+    }
+
+    pub(crate) fn record_missing(&mut self, name: &str, at: &Place) -> &mut MissingVariable {
+        let missing = self.missing.entry(name.to_owned()).or_default();
+        missing.offsets.insert(at.span.start);
+        missing
     }
 
     /// Substitutes variables in all values of a tree.
@@ -140,20 +163,15 @@ impl Variables {
             None => (value, operation),
         };
         let value = value.map(|text| Expanded { text, pwd_bytes: self.pwd_bytes.get(name).copied() });
-        let way = match self.is_pasted {
-            true => "a pasted file has no environment: write the value itself, or $$ for a dollar",
-            false => crate::UNSET_HINT,
-        };
+        let way = crate::UNSET_HINT;
         let invalid = || at.says(format!("`${{{inside}}}` is not a variable")).hint("write $$ for a dollar");
         match (rest.split_at_checked(1), value) {
             _ if name.is_empty() => Err(invalid()),
-            (None, None) if operation.is_empty() && self.is_pasted => {
-                at.refuse(format!("the variable {name} is not set"), way)
-            }
             (None, None) if operation.is_empty() => {
-                if self.unset.insert(name.to_owned()) {
+                if !self.missing.contains_key(name) {
                     self.warnings.push(at.says(format!("the variable {name} is not set, so it is empty")));
                 }
+                self.record_missing(name, at);
                 Ok(Expanded::default())
             }
             (None, Some(value)) if operation.is_empty() => Ok(value),
@@ -162,7 +180,14 @@ impl Variables {
                 self.expand(other, at, more, depth + 1)
             }
             (Some(("+", _)), None) => Ok(Expanded::default()),
-            (Some(("?", _)), None) if self.is_lenient => Ok(Expanded::default()),
+            (Some(("?", why)), None) if self.is_lenient => {
+                let missing = self.record_missing(name, at);
+                missing.is_required = true;
+                if !why.is_empty() {
+                    missing.message = Some(why.to_owned());
+                }
+                Ok(Expanded::default())
+            }
             (Some(("?", "")), None) => at.refuse(format!("the variable {name} is required"), way),
             (Some(("?", why)), None) => at.refuse(format!("the variable {name} is required: {why}"), way),
             _ => Err(invalid()),

@@ -1,7 +1,6 @@
 //! The source of a stack as the cell stores it: what a conversion has read on the client, so that the cell can repeat it.
 
 use std::{
-    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
@@ -9,20 +8,23 @@ use std::{
 
 use api::{
     calls::MAX_SOURCE_BYTES,
-    documents::sources::{SourceFile, VariableOrigin, Variables},
+    documents::sources::{SourceFile, StackVariable, VariableOrigin, Variables},
 };
-use compose::{Content, Disk, Facts, InPlace, Input, Message, Stack, clean_path};
+use compose::{
+    Content, Disk, Facts, InPlace, Input, Message, MissingVariable, NEEDS_CLIENT_HINT, Place, Stack,
+    clean_path,
+};
 use ledger::stacks::{Edit, NodeFolder};
 use model::error::{ErrorCode, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::{blame::refused_key, words::reword_refusal};
+
 /// The value of `PWD` in the cell. It stands for the folder of the main file.
 const FOLDER: &str = "/source";
-const NOT_STORED: &str = "the cell has no copy of it";
-/// What to do about a change that the cell cannot make from the stored source.
-pub const NEEDS_CLIENT_HINT: &str =
-    "make the change with `covey up`, on a machine that has the stack's files";
+/// The names that make one of several pasted files the main one.
+const MAIN_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
 /// The files and options of a conversion. Paths are relative to the folder of the main file.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -97,6 +99,29 @@ pub fn interpolated(variables: &Variables) -> BTreeMap<String, String> {
 }
 
 impl Recorded {
+    /// Returns what `covey up` would record in a folder that has only these files. Those that are not YAML, such as an
+    /// `env_file`, are added to `variables` instead.
+    pub fn pasted(stack: &str, files: BTreeMap<String, String>, variables: &mut Variables) -> Recorded {
+        let mut source = Recorded { project: stack.to_owned(), ..Recorded::default() };
+        for (path, text) in files {
+            if path.ends_with(".yaml") || path.ends_with(".yml") {
+                source.files.insert(path, text);
+            } else {
+                variables.insert(file_key(&path), StackVariable::new(text, VariableOrigin::EnvFile));
+            }
+        }
+        let only = source.files.keys().next().filter(|_| source.files.len() == 1);
+        let usual = MAIN_FILES.into_iter().find(|name| source.files.contains_key(*name));
+        let main = only.map_or(usual.unwrap_or(MAIN_FILES[0]), String::as_str).to_owned();
+        for ending in ["override.yml", "override.yaml"] {
+            let path = Path::new(&main).with_extension(ending).display().to_string();
+            let is_directory = source.files.contains_key(&path).then_some(false);
+            source.is_directory.insert(path, is_directory);
+        }
+        source.named.push(main);
+        source
+    }
+
     /// Returns the Compose files, beginning with those that the user has named.
     pub fn source_files(&self) -> Vec<SourceFile> {
         let others = self.files.keys().filter(|path| !self.named.contains(path));
@@ -127,11 +152,32 @@ impl Recorded {
     /// Converts the stored files with these variables, and applies the recorded `--set`.
     ///
     /// # Errors
-    /// Returns the first error in the files, or names a path that was not recorded.
-    pub fn convert(&self, variables: &Variables, facts: &Facts) -> Result<Stack, Refusal> {
+    /// Returns the errors in the files, including the paths that were not recorded.
+    pub fn convert(&self, variables: &Variables, facts: &Facts) -> Result<Stack, Vec<Message>> {
+        let disk = Replay { recorded: self, variables };
+        let mut stack = compose::convert(&self.input(variables), &disk, facts)?;
+        for job in &mut stack.jobs {
+            let edits = self.overrides.iter().filter(|edit| edit.job == job.name);
+            edits.for_each(|edit| edit.apply(&mut job.document));
+        }
+        Ok(stack)
+    }
+
+    /// Returns all variables that the files need and `variables` lacks.
+    ///
+    /// # Errors
+    /// Fails if the files cannot be loaded for another reason.
+    pub fn missing_variables(
+        &self,
+        variables: &Variables,
+    ) -> Result<BTreeMap<String, MissingVariable>, Vec<Message>> {
+        compose::missing_variables(&self.input(variables), &Replay { recorded: self, variables })
+    }
+
+    fn input(&self, variables: &Variables) -> Input {
         let mut environment = values_from(variables, &[VariableOrigin::Environment]);
         environment.insert("PWD".into(), FOLDER.into());
-        let input = Input {
+        Input {
             files: self.named.iter().map(PathBuf::from).collect(),
             stack: Some(self.project.clone()),
             images_of: self.images_of.clone(),
@@ -143,36 +189,73 @@ impl Recorded {
             stored: interpolated(variables),
             overrides: values_from(variables, &[VariableOrigin::Set]),
             ..Input::default()
-        };
-        let disk = Replay { recorded: self, variables, missing: RefCell::default() };
-        let converted = compose::convert(&input, &disk, facts);
-        if let Some(path) = disk.missing.into_inner() {
-            let message = format!("the stack would need {path}, and {NOT_STORED}");
-            return Err(Refusal::invalid(message).with_hint(NEEDS_CLIENT_HINT));
         }
-        let mut stack = converted.map_err(first_error)?;
-        for job in &mut stack.jobs {
-            let edits = self.overrides.iter().filter(|edit| edit.job == job.name);
-            edits.for_each(|edit| edit.apply(&mut job.document));
-        }
-        Ok(stack)
     }
 }
 
-fn first_error(errors: Vec<Message>) -> Refusal {
-    let Some(Message { place, text, hint }) = errors.into_iter().next() else {
-        return Refusal::invalid("the Compose files are not valid");
-    };
-    let message = format!("{}:{}: {text}", place.source.path.display(), place.line());
-    Refusal::new(ErrorCode::Invalid, message, hint.as_deref())
+/// Why the cell does not release a source.
+#[derive(Debug)]
+pub struct Rejected {
+    /// The reason as one error.
+    pub refusal: Refusal,
+    /// The same reason at its places in the files. Empty if no line causes it.
+    pub errors: Vec<Message>,
+}
+
+impl Rejected {
+    /// Attributes a refusal to a place.
+    pub fn at(place: &Place, refusal: Refusal) -> Rejected {
+        let error = Message { place: place.clone(), text: refusal.message, hint: refusal.hint };
+        let mut rejected = Rejected::from(vec![error]);
+        rejected.refusal.code = refusal.code;
+        rejected
+    }
+
+    /// Attributes a refusal to the key of these jobs that has caused it, if there is one.
+    pub fn blaming(refusal: Refusal, jobs: &[compose::Job]) -> Rejected {
+        let documents: Vec<&Value> = jobs.iter().map(|job| &job.document).collect();
+        let Some(blamed) = refused_key(&documents, &refusal) else { return refusal.into() };
+        let job = &jobs[blamed.job];
+        let error = Message {
+            place: job.place_of(&blamed.path).clone(),
+            text: job.reword(&refusal.message),
+            hint: refusal.hint.as_ref().map(|hint| job.reword(hint)),
+        };
+        Rejected { refusal: reword_refusal(refusal, jobs), errors: vec![error] }
+    }
+}
+
+impl From<Vec<Message>> for Rejected {
+    fn from(errors: Vec<Message>) -> Rejected {
+        let Some(Message { place, text, hint }) = errors.first() else {
+            return Refusal::invalid("the Compose files are not valid").into();
+        };
+        let message = format!("{}:{}: {text}", place.source.path.display(), place.line());
+        let refusal = Refusal::new(ErrorCode::Invalid, message, hint.as_deref());
+        Rejected { refusal, errors }
+    }
+}
+
+impl From<Refusal> for Rejected {
+    fn from(refusal: Refusal) -> Rejected {
+        Rejected { refusal, errors: Vec::new() }
+    }
+}
+
+impl From<Rejected> for Refusal {
+    fn from(rejected: Rejected) -> Refusal {
+        rejected.refusal
+    }
+}
+
+fn not_stored() -> io::Error {
+    io::Error::other(format!("the cell has no copy of it; {NEEDS_CLIENT_HINT}"))
 }
 
 /// A disk that contains what was recorded.
 struct Replay<'a> {
     recorded: &'a Recorded,
     variables: &'a Variables,
-    /// The first path that the converter has needed and the record lacks.
-    missing: RefCell<Option<String>>,
 }
 
 impl Replay<'_> {
@@ -180,15 +263,8 @@ impl Replay<'_> {
         clean_path(path.strip_prefix(FOLDER).unwrap_or(path)).to_string_lossy().replace('\\', "/")
     }
 
-    fn need<T>(&self, path: &Path, found: Option<T>) -> io::Result<T> {
-        found.ok_or_else(|| {
-            self.missing.borrow_mut().get_or_insert_with(|| Self::key(path));
-            io::Error::other(NOT_STORED)
-        })
-    }
-
-    fn stored_file(&self, path: &Path) -> Option<&String> {
-        self.variables.get(&file_key(&Self::key(path))).map(|file| &file.value.0)
+    fn stored_file(&self, path: &Path) -> io::Result<&StackVariable> {
+        self.variables.get(&file_key(&Self::key(path))).ok_or_else(not_stored)
     }
 
     fn mounted(&self, path: &Path, target: &str) -> Option<&Mounted> {
@@ -201,6 +277,10 @@ impl Disk for Replay<'_> {
         true
     }
 
+    fn knows(&self, path: &Path) -> bool {
+        self.recorded.is_directory.contains_key(&Self::key(path))
+    }
+
     fn in_place(&self, path: &Path, _: bool) -> Option<InPlace> {
         self.recorded.folder.as_ref().map(|folder| place_in(folder, &Self::key(path)))
     }
@@ -209,39 +289,41 @@ impl Disk for Replay<'_> {
         match content {
             Content::Compose => self.read(path),
             Content::Defaults | Content::Variables => {
-                self.need(path, self.stored_file(path)).map(|text| text.as_bytes().to_vec())
+                Ok(self.stored_file(path)?.value.0.clone().into_bytes())
             }
         }
     }
 
     fn has_file(&self, path: &Path, content: Content) -> bool {
-        content == Content::Variables && self.stored_file(path).is_some()
+        content == Content::Variables && self.stored_file(path).is_ok()
     }
 
     fn read_secret(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
-        self.need(path, self.stored_file(path)).map(|_| None)
+        let file = self.stored_file(path)?;
+        // `covey up` stores only the hash of a secret's file.
+        Ok((file.origin == VariableOrigin::EnvFile).then(|| file.value.0.clone().into_bytes()))
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.need(path, self.recorded.files.get(&Self::key(path))).map(|text| text.as_bytes().to_vec())
+        self.recorded.files.get(&Self::key(path)).map(|text| text.as_bytes().to_vec()).ok_or_else(not_stored)
     }
 
     fn is_directory(&self, path: &Path) -> Option<bool> {
-        *self.need(path, self.recorded.is_directory.get(&Self::key(path))).ok()?
+        *self.recorded.is_directory.get(&Self::key(path))?
     }
 
     fn entries(&self, path: &Path, target: &str) -> io::Result<Vec<Value>> {
         match self.mounted(path, target) {
             Some(Mounted::Entries(entries)) => Ok(entries.clone()),
             // The converter asks for an image next.
-            _ => Err(io::Error::other(NOT_STORED)),
+            _ => Err(not_stored()),
         }
     }
 
     fn image(&self, path: &Path, target: &str, _: &str) -> io::Result<String> {
         match self.mounted(path, target) {
             Some(Mounted::Image(image)) => Ok(image.clone()),
-            _ => Err(io::Error::other(format!("{NOT_STORED}; {NEEDS_CLIENT_HINT}"))),
+            _ => Err(not_stored()),
         }
     }
 }
@@ -249,12 +331,11 @@ impl Disk for Replay<'_> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use api::documents::sources::StackVariable;
     use serde_json::json;
 
     use super::*;
 
-    fn convert(service: &str, values: &[(&str, &str, VariableOrigin)]) -> Result<Stack, Refusal> {
+    fn convert(service: &str, values: &[(&str, &str, VariableOrigin)]) -> Result<Stack, Vec<Message>> {
         let beside = ["compose.override.yml", "compose.override.yaml"].map(|path| (path.to_owned(), None));
         let recorded = Recorded {
             project: "shop".into(),
@@ -305,9 +386,111 @@ mod tests {
         assert!(stack.jobs[1].document["require"].is_null());
     }
 
+    const SHOP: &str = "name: other\nservices:\n  web:\n    image: a\n";
+
+    fn paste(text: &str) -> Recorded {
+        Recorded::pasted("shop", [("compose.yaml".to_owned(), text.to_owned())].into(), &mut Variables::new())
+    }
+
+    fn first_error(text: &str) -> Message {
+        paste(text).convert(&Variables::new(), &Facts::default()).unwrap_err().remove(0)
+    }
+
     #[test]
-    fn a_mount_that_was_not_recorded_needs_the_client() {
-        let refusal = convert("{ image: app, volumes: ['./html:/html:ro'] }", &[]).unwrap_err();
-        assert_eq!(refusal.hint.as_deref(), Some(NEEDS_CLIENT_HINT), "{refusal:?}");
+    fn a_file_that_was_not_pasted_is_refused_at_its_line() {
+        for line in [
+            "    env_file: /etc/passwd",
+            "    env_file: ./compose.yaml",
+            "    volumes: ['./html:/html:ro']",
+            "    volumes: ['./data:/data']",
+            "    extends: {file: /etc/passwd, service: a}",
+            "include: [/etc/passwd]",
+            "    secrets: [a]\nsecrets: {a: {file: /etc/passwd}}",
+            "    configs: [a]\nconfigs: {a: {file: /etc/passwd}}",
+        ] {
+            let text = format!("{SHOP}{line}\n");
+            let error = first_error(&text);
+            assert_eq!(error.place.line(), text.lines().count(), "{error}");
+            assert!(error.to_string().contains(NEEDS_CLIENT_HINT), "{error}");
+        }
+    }
+
+    #[test]
+    fn pasted_files_are_used_as_in_a_folder_and_the_given_name_wins() {
+        let files = [
+            ("compose.yaml", SHOP),
+            ("compose.override.yaml", "services: {web: {env_file: app.env}}"),
+            ("app.env", "MODE=private"),
+        ];
+        let files = files.map(|(path, text)| (path.to_owned(), text.to_owned()));
+        let mut variables = Variables::new();
+        let source = Recorded::pasted("shop", files.into(), &mut variables);
+        assert!(!json!(source).to_string().contains("private"));
+        let stack = source.convert(&variables, &Facts::default()).unwrap();
+        assert_eq!(stack.jobs[0].name, "shop-web");
+        assert_eq!(stack.jobs[0].document["task"]["env"], json!({"MODE": "private"}));
+    }
+
+    #[test]
+    fn all_missing_variables_are_found_and_explain_their_errors() {
+        let text = format!(
+            "{SHOP}    environment: {{A: '${{A:?ask Ann}}', B: '${{B?}}', C: $C, D: '${{D:-1}}'}}\n\
+             secrets: {{key: {{environment: E}}}}"
+        );
+        let missing = paste(&text).missing_variables(&Variables::new()).unwrap();
+        let found: Vec<_> =
+            missing.iter().map(|(name, it)| (name.as_str(), it.message.as_deref(), it.is_required)).collect();
+        let expected =
+            [("A", Some("ask Ann"), true), ("B", None, true), ("C", None, false), ("E", None, false)];
+        assert_eq!(found, expected);
+        let error = first_error(&text);
+        assert!(missing["A"].explains(&error) && !missing["C"].explains(&error), "{error}");
+    }
+
+    #[test]
+    fn the_example_notes_converts_without_its_dockerfile() {
+        let source = paste(include_str!("../../../examples/notes/compose.yaml"));
+        let mut variables = Variables::new();
+        for name in source.missing_variables(&variables).unwrap().into_keys() {
+            variables.insert(name, StackVariable::new("x".into(), VariableOrigin::Set));
+        }
+        assert_eq!(variables.keys().collect::<Vec<_>>(), ["DB_PASSWORD", "SECRET_KEY"]);
+        let stack = source.convert(&variables, &Facts::default()).unwrap();
+        let web = stack.jobs.iter().find(|job| job.name == "shop-web").unwrap();
+        assert!(web.names_image && web.image == "notes:1");
+    }
+
+    #[test]
+    fn a_missing_right_and_a_taken_port_are_shown_at_their_lines() {
+        let source = paste(&format!("{SHOP}    privileged: true\n    ports: ['8080:80']\n"));
+        let jobs = source.convert(&Variables::new(), &Facts::default()).unwrap().jobs;
+        let line = |refusal| Rejected::blaming(refusal, &jobs).errors[0].place.line();
+        assert_eq!(
+            line(Refusal::denied("`ann` lacks rights that the job shop-web needs: privileged", "")),
+            5
+        );
+        assert_eq!(
+            line(Refusal::conflict("job ann/shop-web cannot publish the port 8080: bob/db has it", "")),
+            6
+        );
+    }
+
+    #[test]
+    fn a_text_that_multiplies_itself_is_refused() {
+        let heirs: Vec<String> = (0..50).map(|n| format!("  s{n}: {{extends: web}}\n")).collect();
+        let heirs = heirs.concat();
+        let values = "a,".repeat(200);
+        let aliases = format!("{SHOP}x-a: &a [{values}]\nx-b: [{}]", "*a ,".repeat(50));
+        let extends = format!("{SHOP}    command: [{values}]\n{heirs}");
+        let configs =
+            format!("{SHOP}    configs: [{values}]\nconfigs:\n  a:\n    content: {}", "x".repeat(200_000));
+        let shared = format!("{SHOP}{heirs}x-covey: {{require: [{values}]}}");
+        let words = format!("{SHOP}    command: {}\n{heirs}", "a ".repeat(5_000));
+        let keys = format!("{{{}: ", "k".repeat(1_000)).repeat(9);
+        let long_paths = format!("{SHOP}    x-covey: {keys}[{}]{}", values.repeat(20), "}".repeat(9));
+        for text in [aliases, extends, configs, shared, words, long_paths] {
+            let error = first_error(&text);
+            assert!(error.text.contains("too large"), "{error}");
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use api::documents::{
     job::{JobState, JobSummary},
+    sources::Diagnostic,
     volumes::Volumes,
 };
 use compose::{HeldVolume, Message, Place, Stack};
@@ -13,6 +14,8 @@ use crate::{error::JobFileError, excerpt::Excerpt};
 
 /// The maximum number of errors to show.
 const MAX_ERRORS: usize = 20;
+/// The maximum number of errors, or of notes, in a plan.
+const MAX_DIAGNOSTICS: usize = 100;
 
 /// Selects the volumes that the owner's stacks can use.
 pub fn held_volumes(all: Vec<Volumes>, owner: &str) -> Vec<HeldVolume> {
@@ -45,6 +48,12 @@ pub fn check_names(stack: &Stack, jobs: &[JobSummary]) -> Result<(), JobFileErro
 
 /// Validates the documents as a node would. `counts` selects the top-level keys whose errors are reported.
 pub fn check(stack: &Stack, counts: impl Fn(&str) -> bool) -> Result<(), Vec<JobFileError>> {
+    let errors = located(invalid_jobs(stack, counts));
+    if errors.is_empty() { Ok(()) } else { Err(errors) }
+}
+
+/// Like [`check`], but returns the errors in the converter's form.
+pub fn invalid_jobs(stack: &Stack, counts: impl Fn(&str) -> bool) -> Vec<Message> {
     let invalid = |job: &compose::Job| {
         let error =
             reject_removed_keys(&job.document).and_then(|()| Job::from_submission(&job.document)).err()?;
@@ -53,12 +62,21 @@ pub fn check(stack: &Stack, counts: impl Fn(&str) -> bool) -> Result<(), Vec<Job
             PathSegment::Index(index) => index.to_string(),
         };
         let path: Vec<String> = error.path.iter().map(step).collect();
-        let message = format!("{}: {}", job.name_key(&path.join(".")), job.reword(&error.message));
+        let text = format!("{}: {}", job.name_key(&path.join(".")), job.reword(&error.message));
         let hint = error.hint.map(|hint| job.reword(&hint));
-        path.first().is_none_or(|key| counts(key)).then(|| error_at(job.place_of(&path), message, hint))
+        let place = job.place_of(&path).clone();
+        path.first().is_none_or(|key| counts(key)).then_some(Message { place, text, hint })
     };
-    let errors: Vec<JobFileError> = stack.jobs.iter().filter_map(invalid).take(MAX_ERRORS).collect();
-    if errors.is_empty() { Ok(()) } else { Err(errors) }
+    stack.jobs.iter().filter_map(invalid).take(MAX_ERRORS).collect()
+}
+
+/// Gives the converter's errors or notes the form that the HTTP API returns.
+pub fn diagnostics(messages: Vec<Message>) -> Vec<Diagnostic> {
+    let diagnostic = |Message { place, text, hint }: Message| Diagnostic {
+        file: Some(place.source.path.display().to_string()),
+        ..Diagnostic::from(error_at(&place, text, hint))
+    };
+    messages.into_iter().take(MAX_DIAGNOSTICS).map(diagnostic).collect()
 }
 
 /// Gives the converter's errors the form of errors in job files.

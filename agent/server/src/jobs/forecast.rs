@@ -143,8 +143,13 @@ impl Question {
         mut cell: Forecast,
         identity: &IdentityHandle,
     ) -> Result<Diff, Refusal> {
-        let DiffJobs { documents, owner, .. } = call;
+        let DiffJobs { documents, owner, replaced, .. } = call;
         let has_time = time_limit();
+        for name in replaced {
+            has_time().then_some(()).ok_or_else(out_of_time)?;
+            let job = JobKey { owner: owner_of(&self.stamp, owner.as_ref())?, name: name.clone() };
+            cell.apply(Command::Prune { job })?;
+        }
         let jobs = self.submissions(&mut cell, documents, owner.as_ref())?;
         // A user with read-only access may still compare the jobs with a file. A token may compare only what it may submit.
         let may_submit = cell.ledger.acts_as_token(&self.stamp.principal)

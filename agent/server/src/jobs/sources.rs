@@ -13,13 +13,15 @@ use api::{
     Secret, calls,
     documents::{
         change::SubmittedAll,
-        sources::{ListedVariable, StackSource, StackVariable, StackVariables, VariableOrigin, Variables},
+        sources::{
+            ListedVariable, StackPlan, StackSource, StackVariable, StackVariables, VariableOrigin, Variables,
+        },
     },
 };
 use jobtext::source::Recorded;
 use ledger::{
     Ledger,
-    stacks::{Source, Stack, StackKey, variables_secret},
+    stacks::{Release, Source, Stack, StackKey, variables_secret},
 };
 use model::{
     error::{ErrorCode, Refusal},
@@ -33,6 +35,7 @@ use crate::request::{
     connection::{Decided, Out, Stopped},
     context::Context,
     encoded::Encoded,
+    handler::{Client, DirectHandler, Responded},
     read::{Query, ReadHandler},
 };
 
@@ -74,6 +77,17 @@ fn number_of_latest(stack: &Stack) -> u64 {
     stack.latest().map_or(0, |latest| latest.number)
 }
 
+fn release_or_current<'a>(
+    key: &StackKey,
+    stack: &'a Stack,
+    number: Option<u64>,
+) -> Result<Option<&'a Release>, Refusal> {
+    match number {
+        Some(number) => stack.release(number).map(Some).ok_or_else(|| release::unknown(key, number)),
+        None => Ok(stack.current()),
+    }
+}
+
 impl ReadHandler for calls::ShowSource {
     type State = ();
 
@@ -85,13 +99,12 @@ impl ReadHandler for calls::ShowSource {
             let ledger = &seen.ledger;
             check_access(ledger, &principal, &key)?;
             let stack = ledger.stacks.get(&key).cloned().unwrap_or_default();
-            let current = stack.current();
+            let shown = release_or_current(&key, &stack, self.release)?;
             // `covey up` must be able to replace a source that cannot be read.
-            let recorded =
-                current.and_then(|release| decode(stack.source(release)?).ok()).unwrap_or_default();
+            let recorded = shown.and_then(|release| decode(stack.source(release)?).ok()).unwrap_or_default();
             Ok(StackSource {
                 read: number_of_latest(&stack),
-                edits: current.map(|release| ledger.edits_since(&key, &stack, release)).unwrap_or_default(),
+                edits: shown.map(|release| ledger.edits_since(&key, &stack, release)).unwrap_or_default(),
                 folder: stack.folder().cloned(),
                 asked_node,
                 files: recorded.source_files(),
@@ -129,10 +142,7 @@ impl ReadHandler for calls::ListVariables {
             check_access(&seen.ledger, &principal, &key)?;
             let history = History::open(&identity, &seen.ledger, &key)?;
             let stack = seen.ledger.stacks.get(&key).cloned().unwrap_or_default();
-            let release = match self.release {
-                Some(number) => Some(stack.release(number).ok_or_else(|| release::unknown(&key, number))?),
-                None => stack.current(),
-            };
+            let release = release_or_current(&key, &stack, self.release)?;
             let set = history.set_of(release);
             let listed = |(name, StackVariable { value, origin, by }): (String, StackVariable)| {
                 ListedVariable { name, value: self.show_env.then_some(value), origin, by }
@@ -190,21 +200,59 @@ impl ChangeHandler for calls::ChangeStack {
         _: &mut Out,
     ) -> Result<Encoded<Self::Response>, Stopped> {
         let key = cx.key(&self.stack);
-        cx.cell.catch_up().await;
-        check_change(&cx, &key)?;
-        if cx.ledger().preview(&key).is_some() && !(self.set.is_empty() && self.remove.is_empty()) {
-            let message = format!("{key} is a preview, and has no variables of its own");
-            return Err(Refusal::conflict(message, &cx.ledger().set_variable_hint(&key)).into());
-        }
-        if release::is_possible(&cx.ledger(), &key) {
-            return Ok(Box::pin(release::change(cx, images, key, self)).await?);
-        }
-        if !self.files.is_empty() {
-            let message = format!("{key} has no source, or is stopped");
-            return Err(Refusal::conflict(message, "deploy it with `covey up`").into());
+        if makes_release(&cx, &key, &self).await? {
+            return Ok(Box::pin(release::edit::change(cx, images, key, self)).await?);
         }
         Ok(change::submit(cx, self).await?)
     }
+}
+
+impl DirectHandler for calls::PlanStack {
+    type State = Images;
+
+    async fn respond(self, cx: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
+        let calls::PlanStack { stack, set, remove, files, read } = self;
+        let key = cx.key(&stack);
+        let call = calls::ChangeStack { stack, set, remove, files, read, message: None };
+        if makes_release(cx, &key, &call).await? {
+            return Ok(Box::pin(release::edit::plan(cx.clone(), images, key, call)).await?);
+        }
+        let note = format!("{key} has no Compose file or is stopped, so the variables are only stored");
+        let read = cx.ledger().stacks.get(&key).map_or(0, |stack| number_of_latest(stack));
+        Ok(StackPlan { notes: vec![note.into()], read, ..StackPlan::default() })
+    }
+}
+
+/// Checks a change, and returns whether it makes a release. Otherwise it only stores variables.
+async fn makes_release(cx: &Context<'_>, key: &StackKey, call: &calls::ChangeStack) -> Result<bool, Refusal> {
+    cx.cell.catch_up().await;
+    check_change(cx, key)?;
+    let ledger = cx.ledger();
+    if ledger.preview(key).is_some() && !(call.set.is_empty() && call.remove.is_empty()) {
+        let message = format!("{key} is a preview, and has no variables of its own");
+        return Err(Refusal::conflict(message, &ledger.set_variable_hint(key)));
+    }
+    let latest = ledger.stacks.get(key).map_or(0, |stack| number_of_latest(stack));
+    // A repeated request has made that release itself, and gets its earlier response from the ledger.
+    if call.read.is_some_and(|read| read != latest) && ledger.previous_answer(&cx.stamp).is_none() {
+        if call.read == Some(0) {
+            let message = format!("the stack {key} exists already");
+            return Err(Refusal::conflict(message, "edit that stack, or choose another name"));
+        }
+        let message = format!("{key} has changed in the meantime: its latest release is {latest}");
+        return Err(Refusal::conflict(message, "compare your change with that release"));
+    }
+    let is_possible = release::is_possible(&ledger, key);
+    if call.files.is_empty() {
+        return Ok(is_possible);
+    }
+    ledger.check_not_preview(key)?;
+    let is_new = latest == 0 && ledger.members(key).next().is_none() && ledger.following(key).is_none();
+    if is_possible || is_new {
+        return Ok(true);
+    }
+    let message = format!("{key} exists, but has no stored Compose file, or is stopped");
+    Err(Refusal::conflict(message, "start it, deploy it with `covey up`, or choose another name"))
 }
 
 /// Applies the call's `set` and `remove` to the variables.

@@ -1,4 +1,4 @@
-//! The routes of the page's editor, which works with text instead of documents.
+//! The routes of the page's editor, which works with the text of job files instead of documents.
 
 pub(crate) mod parser;
 mod prepare;
@@ -11,9 +11,10 @@ use api::{
         change::SubmittedAll,
         diff::Diff,
         job::{JobState, JobSummary},
+        sources::Diagnostic,
     },
 };
-use jobtext::pasted::{self, Diagnostic, MAX_JOBS, Pasted};
+use jobtext::pasted::{self, MAX_JOBS};
 use model::{
     error::{ErrorCode, Refusal},
     ids::base_name,
@@ -57,29 +58,27 @@ pub(super) fn routes() -> Vec<Route> {
             let jobs = jobs_of_stack(c).await?;
             Document(text_of(c, jobs).await?)
         }),
-        route!(POST "/v1/editor/preview", "Checks job files or a Compose file, and shows what would change", (
+        route!(POST "/v1/editor/preview", "Checks job files, and shows what would change", (
             text: String,
             owner: Option<String>,
-            /// The stack that is being edited. It is also the default `name` of a Compose file.
+            /// The stack that is being edited.
             stack: Option<String>,
             /// The versions that the text is based on. The request fails if one of these jobs has changed.
             read: Option<Versions>,
         ) -> EditorPreview, |c| {
-            let pasted = Pasted { text, stack };
-            let edit = Edit { pasted, owner: owner_or_caller(c, owner), read: read.unwrap_or_default() };
+            let edit = Edit { text, stack, owner: owner_or_caller(c, owner), read: read.unwrap_or_default() };
             Document(preview(c, edit).await?)
         })
         .for_page(),
-        route!(POST "/v1/editor/apply", "Creates or updates all jobs of job files or a Compose file, or none", (
+        route!(POST "/v1/editor/apply", "Creates or updates all jobs of a text with job files, or none", (
             text: String,
             owner: Option<String>,
-            /// The stack that is being edited. It is also the default `name` of a Compose file.
+            /// The stack that is being edited.
             stack: Option<String>,
             /// The versions from the preview. A job that is not listed must not exist.
             read: Option<Versions>,
         ) -> SubmittedAll, |c| {
-            let pasted = Pasted { text, stack };
-            let edit = Edit { pasted, owner: owner_or_caller(c, owner), read: read.unwrap_or_default() };
+            let edit = Edit { text, stack, owner: owner_or_caller(c, owner), read: read.unwrap_or_default() };
             submission(c, edit).await?
         })
         .for_page(),
@@ -100,7 +99,7 @@ async fn jobs_of(context: &Context, owner: &str) -> Result<Vec<JobSummary>, Refu
 /// Replacing the generated jobs of such a stack would skip its steps, and would leave its source outdated.
 async fn check_has_no_source(context: &Context, owner: &str, name: &str) -> Result<(), Refusal> {
     let stack = JobName { owner: Some(owner.into()), name: name.into() };
-    if context.ask(calls::ShowSource { stack }).await?.files.is_empty() {
+    if context.ask(calls::ShowSource { stack, release: None }).await?.files.is_empty() {
         return Ok(());
     }
     let message = format!("the stack {name} is released from its stored Compose file");
@@ -151,13 +150,17 @@ async fn preview(context: &Context, edit: Edit) -> Result<EditorPreview, Refusal
         Err(Rejected::Request(refusal)) => return Err(refusal),
     };
     let documents = prepared.jobs.into_iter().map(|job| job.document).collect();
-    let call = calls::DiffJobs { documents, owner: Some(edit.owner), keep_images: false, builds: Vec::new() };
+    let call = calls::DiffJobs {
+        documents,
+        owner: Some(edit.owner),
+        keep_images: false,
+        builds: Vec::new(),
+        replaced: Vec::new(),
+    };
     match context.ask(call).await {
         Ok(diff) => {
             let mut notes = prepared.notes;
-            notes.extend(
-                diff.notes.iter().cloned().map(|message| Diagnostic { message, ..Diagnostic::default() }),
-            );
+            notes.extend(diff.notes.iter().cloned().map(Diagnostic::from));
             Ok(EditorPreview { errors: Vec::new(), notes, diff, read: prepared.read })
         }
         Err(refusal) => {

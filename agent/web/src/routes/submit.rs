@@ -63,7 +63,7 @@ pub(super) fn routes() -> Vec<Route> {
             let mut jobs = Vec::new();
             if c.dry_run {
                 let builds = Vec::new();
-                let call = calls::DiffJobs { documents, owner, keep_images: false, builds };
+                let call = calls::DiffJobs { documents, owner, keep_images: false, builds, replaced: Vec::new() };
                 return Ok(Plan::call(call));
             }
             for document in documents {

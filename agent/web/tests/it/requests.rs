@@ -61,6 +61,7 @@ async fn a_code_works_once_and_its_key_does_only_what_the_page_offers() {
     for (head, status) in [
         ("POST /v1/jobs/-/a/stop", 200),
         ("GET /v1/jobs/-/a?show_env", 403),
+        ("GET /v1/stacks/-/a/variables?show_env", 200),
         ("GET /v1/snapshot", 403),
         ("POST /v1/tokens", 403),
         ("DELETE /v1/session", 200),
@@ -76,6 +77,8 @@ async fn a_read_only_key_may_try_a_change_but_not_make_it() {
     assert_eq!(site.status("POST /v1/nodes/7/drain").await, 403);
     assert_eq!(site.status("POST /v1/images/prune").await, 403);
     assert_eq!(site.status("GET /v1/jobs/-/a?show_env").await, 403);
+    assert_eq!(site.status("GET /v1/stacks/-/a/variables?show_env").await, 403);
+    assert_eq!(site.status("POST /v1/stacks/-/a/plan").await, 403);
     assert_eq!(site.status("POST /v1/nodes/7/drain?dry_run").await, 200);
     assert_eq!(site.calls(), [json!({"explain": {"predict": {"change": {"drain": {"nodes": ["7"]}}}}})]);
 }

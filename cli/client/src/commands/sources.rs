@@ -70,7 +70,7 @@ async fn stack_of(of: OfStack, session: &Session) -> Result<JobName, Failure> {
     let named_owner = of.stack.as_ref().and_then(|stack| stack.owner.clone());
     let owner = named_owner.or(of.owner).or_else(remembered_owner);
     let stack = JobName { owner, name: named_or_default(of.stack)?.name };
-    check_owner(&stack, &session.read(calls::ShowSource { stack: stack.clone() }).await?)?;
+    check_owner(&stack, &session.read(calls::ShowSource { stack: stack.clone(), release: None }).await?)?;
     Ok(if of.previews { JobName { name: variables_stack(&stack.name), ..stack } } else { stack })
 }
 
@@ -103,7 +103,7 @@ async fn release(
 
 /// Prints a stack's Compose files. Several files become one stream of YAML documents, each headed by its path.
 pub(crate) async fn source(stack: JobName, session: &Session) -> Result<(), Failure> {
-    let response = session.ask(calls::ShowSource { stack: stack.clone() }).await?;
+    let response = session.ask(calls::ShowSource { stack: stack.clone(), release: None }).await?;
     let StackSource { files, .. } = document::read(&response)?;
     if files.is_empty() {
         let hint = "`covey stack ls` lists the stacks, and `covey up` stores the Compose files of one";

@@ -5,12 +5,13 @@ use std::{
     fs::{self, File, Permissions},
     os::unix::fs::{PermissionsExt as _, symlink},
     path::Path,
+    process::Command,
     thread::sleep,
     time::{Duration, Instant},
 };
 
 use ledger::level::LEVEL;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     access::{User, done},
@@ -297,6 +298,75 @@ services:
         node.covey(&["cell", "snapshot", "restore", &snapshot, "--password-file", &password, "--yes"]);
     assert!(output.status.success(), "{}", text(&output));
     assert!(values().contains("rotated"));
+}
+
+/// Sends a request about root's stack `shop` to the agent's socket.
+fn ask_about_shop(node: &Node, path: &str, body: Option<&Value>) -> Value {
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--noproxy", "*", "--unix-socket"]).arg(node.dir.path().join("agent.sock"));
+    if let Some(body) = body {
+        curl.args(["--json", &body.to_string()]);
+    }
+    curl.arg(format!("http://localhost/v1/stacks/-/shop/{path}"));
+    serde_json::from_slice(&curl.output().unwrap().stdout).unwrap()
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_pasted_file_becomes_a_stack_like_that_of_covey_up() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let post = |path: &str, body: &Value| ask_about_shop(&node, path, Some(body));
+    let file = "name: other
+services:
+  web: { build: app, image: 'hello:1', scale: 0, environment: { PW: '${PW:?ask Ann}', KEY: '${KEY:?}' } }
+  old: { image: 'hello:1', scale: 0, ports: ['127.0.0.1:18473:80'] }
+";
+    post("change", &json!({"set": {"KEY": "stored before"}}));
+    let mut body = json!({"read": 0, "files": {"compose.yaml": file}});
+    let plan = post("plan", &body);
+    assert_eq!(plan["missing"], json!([{"name": "PW", "message": "ask Ann", "is_required": true}]));
+    assert_eq!(plan["errors"], json!([]));
+    body["set"] = json!({"PW": "s3cret"});
+    let plan = post("plan", &body);
+    assert!(plan["notes"].to_string().contains("`build` is skipped"), "{plan}");
+    assert_eq!(plan["diff"]["jobs"].as_array().unwrap().len(), 2, "{plan}");
+    assert_eq!(ask_about_shop(&node, "source", None)["read"], 0);
+    assert_eq!(post("change", &body)["error"], Value::Null);
+    assert_eq!(post("plan", &body)["error"]["code"], "conflict");
+
+    let own = write(node.dir.path(), "own/compose.yaml", file);
+    let said = text(&node.covey(&["up", &own, "--stack", "shop"]));
+    assert_eq!(said.matches("is unchanged").count(), 2, "{said}");
+    let said = text(&node.covey(&["env", "set", "PW=rotated", "--stack", "shop"]));
+    assert!(said.contains("changed shop-web"), "{said}");
+
+    // The renamed service needs the port of the one that is dropped.
+    let renamed = json!({"files": {"compose.yaml": file.replace("old:", "new:")}});
+    let plan = post("plan", &renamed);
+    let dropped = &plan["diff"]["jobs"][2];
+    assert!(dropped["job"] == "shop-old" && dropped["to"].is_null(), "{plan}");
+    assert_eq!(post("change", &renamed)["dropped"], json!(["shop-old"]));
+    assert_eq!(ask_about_shop(&node, "source?release=1", None)["files"][0]["text"], file);
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_plan_shows_at_its_line_what_the_change_is_rejected_for() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    node.run_job("name = 'shop-taken'\ncount = 0\ntask.image = 'hello:1'");
+    for (service, reason) in [
+        ("built: { build: . }", "git URL"),
+        ("local: { image: 'file:///bin/sh' }", "git URL"),
+        ("taken: { image: 'hello:1' }", "does not belong"),
+    ] {
+        let file = format!("services:\n  web: {{ image: 'hello:1', scale: 0 }}\n  {service}\n");
+        let body = json!({"read": 0, "files": {"compose.yaml": file}});
+        let plan = ask_about_shop(&node, "plan", Some(&body));
+        let error = &plan["errors"][0];
+        assert!(error["file"] == "compose.yaml" && error["line"] == 3, "{plan}");
+        assert!(error.to_string().contains(reason), "{plan}");
+        assert!(ask_about_shop(&node, "change", Some(&body))["error"].to_string().contains(reason));
+    }
 }
 
 #[testing::needs(root, tools)]

@@ -99,6 +99,9 @@ calls! {
         /// The images that the client builds before it submits the jobs. They need not exist yet.
         #[serde(default, skip_serializing_if = "model::is_default")]
         builds: Vec<String> [Texts { count: MAX_JOBS, bytes: MAX_IMAGE }],
+        /// The jobs that the same release stops first, because the new jobs need their ports or domains.
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        replaced: Vec<String> [JOB_NAMES],
     } -> Diff {
         route: Read,
         verb: Verb::new("diff", Need::Read, Audited::IfDenied),
@@ -301,7 +304,13 @@ impl RunAll {
     /// The call that shows what this submission would change.
     pub fn into_diff(self) -> DiffJobs {
         let documents = self.jobs.into_iter().map(|job| job.document).collect();
-        DiffJobs { documents, owner: self.owner, keep_images: self.keep_images, builds: Vec::new() }
+        DiffJobs {
+            documents,
+            owner: self.owner,
+            keep_images: self.keep_images,
+            builds: Vec::new(),
+            replaced: Vec::new(),
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     declaration::calls,
     jobs::ROLLBACK,
-    route::{Change, Read},
+    route::{Change, Direct, Read},
 };
 use crate::{
     JobName, MAX_JSON_BYTES, Secret,
@@ -27,7 +27,7 @@ use crate::{
     },
     documents::{
         change::SubmittedAll,
-        sources::{StackSource, StackVariable, StackVariables, Variables},
+        sources::{StackPlan, StackSource, StackVariable, StackVariables, Variables},
     },
 };
 
@@ -48,6 +48,9 @@ calls! {
     /// Shows the Compose files of the release that a stack is on.
     pub struct ShowSource {
         stack: JobName,
+        /// Shows the files of this release instead.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        release: Option<u64>,
     } -> StackSource {
         route: Read,
         verb: Verb::new("stack source", Need::Change, Audited::IfDenied),
@@ -70,8 +73,8 @@ calls! {
         is_large: true,
     }
 
-    /// Changes the variables or the Compose files of a stack, and releases the result. A stack without a source only stores
-    /// the variables.
+    /// Changes the variables or the Compose files of a stack, and releases the result. Files for a stack that does not
+    /// exist create it. Otherwise a stack without a source only stores the variables.
     pub struct ChangeStack {
         stack: JobName,
         /// The new values of variables, by name.
@@ -97,6 +100,24 @@ calls! {
             action.each("removed=", removed).each("file=", call.files.keys())
         },
         uses_sealed_values: true,
+    }
+
+    /// Shows what a `ChangeStack` with the same fields would do.
+    pub struct PlanStack {
+        stack: JobName,
+        #[serde(default)]
+        set: BTreeMap<String, Secret> [Texts { count: MAX_VARIABLES, bytes: MAX_ARGUMENT }],
+        #[serde(default)]
+        remove: Vec<String> [VARIABLE_NAMES],
+        #[serde(default)]
+        files: BTreeMap<String, String> [Texts { count: MAX_SOURCE_FILES, bytes: MAX_SOURCE_BYTES }],
+        read: Option<u64>,
+    } -> StackPlan {
+        route: Direct,
+        // A plan reveals as much as the source does.
+        verb: ShowSource::VERB,
+        action: |call, action| action.on_owned(&call.stack),
+        is_large: true,
     }
 
     /// Returns a stack to an earlier release. This makes a new release.

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use ledger::stacks::{Edit, NodeFolder};
+use model::error::Refusal;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::diff::Diff;
 use crate::Secret;
 
 /// The source of the release that a stack is on.
@@ -43,6 +45,63 @@ pub struct SourceFile {
     /// The path, relative to the folder of the main file.
     pub path: String,
     pub text: String,
+}
+
+/// What a change of a stack's Compose files or variables would do.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct StackPlan {
+    /// Why the cell would reject the change, apart from the missing variables.
+    pub errors: Vec<Diagnostic>,
+    pub notes: Vec<Diagnostic>,
+    /// The variables that the files use without a default, and that have no value.
+    pub missing: Vec<MissingVariable>,
+    /// Empty if there are errors, or if a required variable is missing. A service that would be stopped has no `to`.
+    pub diff: Diff,
+    /// The number of the stack's latest release, or 0 if it has none. Send it with the change.
+    pub read: u64,
+}
+
+/// A variable that a stack lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MissingVariable {
+    pub name: String,
+    /// The text of `${NAME:?text}`.
+    pub message: Option<String>,
+    /// Whether the cell rejects the change without it. Otherwise the variable counts as empty.
+    pub is_required: bool,
+}
+
+/// An error or a note about a text.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Diagnostic {
+    /// The path of the file, if the message is about one of a stack's files.
+    pub file: Option<String>,
+    /// The line, starting at 1. Null if the message is about the whole text.
+    pub line: Option<usize>,
+    /// The column in characters, starting at 1.
+    pub column: Option<usize>,
+    pub message: String,
+    pub hint: Option<String>,
+}
+
+impl Diagnostic {
+    /// Creates a message about the whole text.
+    pub fn general(message: String, hint: &str) -> Diagnostic {
+        Diagnostic { message, hint: Some(hint.to_owned()), ..Diagnostic::default() }
+    }
+}
+
+impl From<String> for Diagnostic {
+    fn from(message: String) -> Diagnostic {
+        Diagnostic { message, ..Diagnostic::default() }
+    }
+}
+
+impl From<Refusal> for Diagnostic {
+    fn from(refusal: Refusal) -> Diagnostic {
+        Diagnostic { hint: refusal.hint, ..Diagnostic::from(refusal.message) }
+    }
 }
 
 /// The output of `covey env ls`.

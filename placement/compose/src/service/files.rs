@@ -137,15 +137,6 @@ impl Service<'_> {
                     &format!("waits until the secret exists: covey secret set {name} < FILE"),
                 );
             }
-            ("secrets", _, _) if project.disk.is_pasted() => {
-                let hint = format!("write `external: true`, and run `covey secret set {name}`");
-                return definition.at.refuse("a pasted file cannot read or set the value of a secret", hint);
-            }
-            (_, Some(file), _) if project.disk.is_pasted() => {
-                let text =
-                    format!("{} is a local path, and a pasted file has no local files", file.display());
-                return definition.at.refuse(text, "use `content`, or deploy the file with `covey run`");
-            }
             ("secrets", file, text) => {
                 let value = match file {
                     Some(file) => {

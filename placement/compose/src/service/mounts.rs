@@ -553,10 +553,9 @@ impl Service<'_> {
     fn mount_client_path(&mut self, mount: &Mount<'_>, path: &Path, project: &mut Project<'_>) -> Result {
         let source = mount.source.unwrap_or_default();
         let at = mount.at;
-        if project.disk.is_pasted() {
-            let hint = "use a named volume or `configs` with `content`, or deploy the file with `covey run`";
-            return at
-                .refuse(format!("{source} is a local path, and a pasted file has no local files"), hint);
+        if !project.disk.knows(path) {
+            let text = format!("{source} is a local path, and the cell has no copy of it");
+            return at.refuse(text, crate::NEEDS_CLIENT_HINT);
         }
         let is_directory = project.disk.is_directory(path);
         let ending = path.extension().and_then(|ending| ending.to_str());

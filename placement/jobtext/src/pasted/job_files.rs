@@ -10,9 +10,7 @@ use serde::ser::Error as _;
 use serde_json::Value;
 use toml::ser::Error;
 
-use super::{
-    Checked, Diagnostic, Jobs, Outline, Source, USE_RUN, check_job_count, file_image_error, is_file_image,
-};
+use super::{Checked, Diagnostic, Jobs, Outline, USE_RUN, check_job_count, file_image_error, is_file_image};
 use crate::{
     error::JobFileError,
     parse::parse_text,
@@ -39,10 +37,7 @@ fn diagnostic(part: Part<'_>, error: JobFileError) -> Diagnostic {
 
 fn split(text: &str) -> Checked<Vec<Part<'_>>> {
     if text.trim().is_empty() {
-        return Err(vec![Diagnostic::general(
-            "the text is empty".to_owned(),
-            "paste a job file or a Compose file",
-        )]);
+        return Err(vec![Diagnostic::general("the text is empty".to_owned(), "paste a job file")]);
     }
     let parts = parts::split(text);
     check_job_count(parts.len())?;
@@ -80,8 +75,7 @@ pub(super) fn read(text: &str, mut current: BTreeMap<String, Value>) -> Checked<
     if !errors.is_empty() {
         return Err(errors);
     }
-    let source = Source::JobFiles { text: text.to_owned(), documents: documents.clone() };
-    Ok(Jobs { documents, notes: Vec::new(), source })
+    Ok(Jobs { text: text.to_owned(), documents })
 }
 
 fn read_one(text: &str, current: &mut BTreeMap<String, Value>) -> Result<Value, JobFileError> {

@@ -471,7 +471,7 @@ fn check_not_rolled_back(key: &StackKey, stack: &Stack, new: &Release) -> Result
 }
 
 /// Whether two documents have a published port or a domain in common, so that their jobs cannot run at the same time.
-fn shares_address(one: &Value, other: &Value) -> bool {
+pub fn shares_address(one: &Value, other: &Value) -> bool {
     let ports = |document: &Value| -> BTreeSet<(u16, bool)> {
         let published = StoredJob::new(document).published();
         published.iter().filter(|port| !port.wants_free_port()).map(|port| port.key()).collect()

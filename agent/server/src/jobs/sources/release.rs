@@ -1,6 +1,8 @@
 //! Makes a release from what the cell has stored. The node that receives the call prepares the jobs as a client would, and
 //! submits them to the placer.
 
+pub(super) mod edit;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -8,28 +10,28 @@ use std::{
 
 use agent_images::Images;
 use api::{
-    JobDocument, JobName, ReadVersion, Secret,
+    JobDocument, JobName, ReadVersion,
     calls::{self, ReleaseInputs, RunJob},
     documents::{
         change::SubmittedAll,
         sources::{StackVariables, Variables},
     },
 };
-use compose::{Facts, ImageFacts, OtherJob};
+use compose::{Facts, ImageFacts, NEEDS_CLIENT_HINT, OtherJob};
 use jobtext::{
     changes::{describe_edit, keep_edits},
-    source::{NEEDS_CLIENT_HINT, Recorded},
-    stack::held_volumes,
+    source::{Recorded, Rejected},
+    stack::{held_volumes, invalid_jobs},
     words::reword_refusal,
 };
 use ledger::{
-    JobRecord, Ledger, Role,
+    JobRecord, Ledger, Origin, Role,
     stacks::{Release, ReleaseKind, ReleaseState, Source, Stack, StackKey, name_in_copy},
 };
 use model::{error::Refusal, ids::JobKey, image::Pinned};
 use serde_json::Value;
 
-use super::{changed_variables, decode, number_of_latest, retry};
+use super::{decode, number_of_latest};
 use crate::{
     jobs::submit::NewJobs,
     request::{change, context::Context, encoded::Encoded, gather},
@@ -59,62 +61,9 @@ fn needs_client(message: String) -> Refusal {
     Refusal::invalid(message).with_hint(NEEDS_CLIENT_HINT)
 }
 
-/// Releases the stack's source with other variables or texts.
-pub(super) async fn change(
-    cx: Context<'_>,
-    images: &Images,
-    key: StackKey,
-    call: calls::ChangeStack,
-) -> Result<Encoded<SubmittedAll>, Refusal> {
-    let mut draft = Draft::new(cx, images, key, |stack| stack.current())?;
-    draft.inputs.edits = draft.ledger.edits_since(&draft.key, &draft.stack, &draft.base);
-    let old_variables = draft.read_variables().await?.into_values();
-    draft.inputs.variables = changed_variables(&call, old_variables.clone(), &draft.cx)?;
-    draft.inputs.replaced_variables = call.set.keys().chain(&call.remove).cloned().collect();
-    draft.inputs.read = call.read.or(draft.inputs.read);
-    draft.inputs.message = call.message;
-    draft.inputs.kind = ReleaseKind::Variables;
-
-    let old_source = draft.recorded()?;
-    let mut source = old_source.clone();
-    for (path, text) in call.files {
-        let missing = || needs_client(format!("the source of {} has no file {path}", draft.key));
-        *source.files.get_mut(&path).ok_or_else(missing)? = text;
-    }
-    if source != old_source {
-        source.check_size()?;
-        let json = serde_json::to_string(&source).map_err(Refusal::failed)?.into();
-        draft.inputs.source = draft.inputs.source.take().map(|old| Source { json, ..old });
-        draft.inputs.kind = ReleaseKind::Deploy;
-        draft.inputs.commit = None;
-    }
-
-    let facts = volume_facts(&draft.cx, &draft.ledger, &draft.key).await?;
-    // If the old inputs are not valid, every build and secret counts as changed.
-    let old = convert(&old_source, &old_variables, &facts).await.unwrap_or_default();
-    let new = draft.convert(&source, facts).await?;
-    let is_built =
-        |job: &compose::Job| old.jobs.iter().any(|it| it.image == job.image && it.build == job.build);
-    if let Some(job) = new.jobs.iter().find(|job| job.build.is_some() && !is_built(job)) {
-        return Err(needs_client(format!("the image of {} would have to be built again", job.name)));
-    }
-    // A service that a user has removed comes back only with `covey up`.
-    let removed = old.jobs.iter().filter(|job| !draft.base.jobs.contains_key(&job.name));
-    draft.spared.extend(removed.map(|job| job.name.clone()));
-    // An unchanged secret is left alone, because `covey secret set` may have replaced its value.
-    for (name, value) in new.secrets.iter().filter(|(name, value)| old.secrets.get(*name) != Some(*value)) {
-        draft.inputs.secrets.insert(name.clone(), Secret::encode(value));
-    }
-    let is_unused =
-        |name: &&String| !new.variables.contains_key(*name) && !new.file_variables.contains_key(*name);
-    // The files of a failed commit may use it.
-    if retry::failed_commit(&draft.ledger, &draft.key).is_none() {
-        for name in call.set.keys().filter(is_unused) {
-            draft.notes.push(format!("{name} is stored, but the Compose files do not use it"));
-        }
-    }
-    let documents = draft.complete(&new).await.map_err(|why| reword_refusal(why, &new.jobs))?;
-    draft.submit(documents).await.map_err(|why| reword_refusal(why, &new.jobs))
+fn needs_build(job: &compose::Job) -> Rejected {
+    let message = format!("the image of {} would have to be built", job.name);
+    Rejected::at(job.place_of_image(), needs_client(message))
 }
 
 /// Returns the stack to the release with this number, or else to the last one that worked before the current one.
@@ -132,9 +81,9 @@ pub(super) async fn roll_back(
             .ok_or_else(|| unknown(&key, number))?;
     }
     let mut draft = Draft::new(cx, images, key, |stack| match (number, stack.latest()?.state) {
-        (Some(number), _) => stack.release(number),
-        (None, ReleaseState::Running | ReleaseState::Failed) => stack.last_done(),
-        (None, _) => stack.previous(),
+        (Some(number), _) => stack.release(number).cloned(),
+        (None, ReleaseState::Running | ReleaseState::Failed) => stack.last_done().cloned(),
+        (None, _) => stack.previous().cloned(),
     })?;
     draft.inputs.kind = ReleaseKind::Rollback { to: draft.base.number };
     draft.spare_steps();
@@ -188,7 +137,7 @@ pub(crate) async fn copy(
     key: StackKey,
 ) -> Result<Encoded<SubmittedAll>, Refusal> {
     let rename = |job: &str| name_in_copy(job, &original.name, &key.name);
-    let mut draft = Draft::new(cx, images, original.clone(), |stack| stack.current())?;
+    let mut draft = Draft::new(cx, images, original.clone(), |stack| stack.current().cloned())?;
     draft.inputs.variables = draft.read_variables().await?.into_values();
     draft.inputs.edits = draft.ledger.edits_since(&original, &draft.stack, &draft.base);
     let mut source = draft.recorded()?;
@@ -257,11 +206,11 @@ pub(super) async fn convert(
     source: &Recorded,
     variables: &Variables,
     facts: &Facts,
-) -> Result<compose::Stack, Refusal> {
+) -> Result<compose::Stack, Rejected> {
     let source = source.clone();
     let variables = variables.clone();
     let facts = facts.clone();
-    web::parse_in_thread(move || source.convert(&variables, &facts)).await?
+    Ok(web::parse_in_thread(move || source.convert(&variables, &facts)).await??)
 }
 
 /// A release that is being prepared.
@@ -271,13 +220,17 @@ struct Draft<'a> {
     ledger: Arc<Ledger>,
     key: StackKey,
     stack: Arc<Stack>,
-    /// The release from which the new one is made.
+    /// The release from which the new one is made. It is empty, and has the number 0, if the stack is new.
     base: Release,
     inputs: ReleaseInputs,
     /// The digests of the base's and the present images, and of the other images that were resolved so far.
     digests: BTreeMap<String, String>,
     /// The jobs that stay as they are.
     spared: BTreeSet<String>,
+    /// The jobs that the new files no longer describe. They are stopped as with `--prune`.
+    dropped: Vec<String>,
+    /// The origin of the jobs if the stack is new.
+    first_origin: Option<Origin>,
     notes: Vec<String>,
 }
 
@@ -286,11 +239,11 @@ impl<'a> Draft<'a> {
         cx: Context<'a>,
         images: &'a Images,
         key: StackKey,
-        choose_base: impl FnOnce(&Stack) -> Option<&Release>,
+        choose_base: impl FnOnce(&Stack) -> Option<Release>,
     ) -> Result<Self, Refusal> {
         let ledger = cx.ledger();
         let stack = ledger.stacks.get(&key).cloned().unwrap_or_default();
-        let Some(base) = choose_base(&stack).cloned() else {
+        let Some(base) = choose_base(&stack) else {
             let hint = format!("`covey stack history {key}` lists the releases");
             return Err(Refusal::conflict(format!("{key} has no earlier release that was done"), &hint));
         };
@@ -316,6 +269,8 @@ impl<'a> Draft<'a> {
             inputs,
             digests,
             spared: BTreeSet::new(),
+            dropped: Vec::new(),
+            first_origin: None,
             notes: Vec::new(),
         })
     }
@@ -360,7 +315,7 @@ impl<'a> Draft<'a> {
     async fn read_variables(&self) -> Result<StackVariables, Refusal> {
         let call = calls::ListVariables {
             stack: full_name(&self.key),
-            release: Some(self.base.number),
+            release: (self.base.number > 0).then_some(self.base.number),
             show_env: true,
         };
         gather::read(&self.cx, call).await?.decode()
@@ -374,17 +329,28 @@ impl<'a> Draft<'a> {
             needs_client(format!("the cell cannot convert the Compose files of {}: {why}", self.key))
         })
     }
+
+    /// Whether a service's `image` replaces its `build`. In a stack that builds, that name may be somebody else's image.
+    fn skips_build(&self, job: &compose::Job) -> bool {
+        let has_builds = self.inputs.source.as_ref().is_some_and(|source| !source.builds.is_empty());
+        job.build.is_some() && job.names_image && !has_builds
+    }
+
     /// Converts the source twice: first to learn which images it needs, and then with what those images declare.
-    async fn convert(&mut self, source: &Recorded, mut facts: Facts) -> Result<compose::Stack, Refusal> {
+    async fn convert(&mut self, source: &Recorded, mut facts: Facts) -> Result<compose::Stack, Rejected> {
         let outline = convert(source, &self.inputs.variables, &facts).await?;
         for job in &outline.jobs {
+            if job.build.is_some() && !self.skips_build(job) && !self.digests.contains_key(&job.image) {
+                return Err(needs_build(job));
+            }
+            let at_image = |why: Refusal| match job.build {
+                Some(_) => Rejected::at(job.place_of_image(), why.with_hint(NEEDS_CLIENT_HINT)),
+                None => Rejected::at(job.place_of_image(), why),
+            };
+            let digest = self.pin(&job.image).await.map_err(at_image)?;
             if job.image.starts_with("file://") {
                 continue;
             }
-            if job.build.is_some() && !self.digests.contains_key(&job.image) {
-                return Err(needs_client(format!("the image of {} would have to be built again", job.name)));
-            }
-            let digest = self.pin(&job.image).await?;
             let image = store::config(&self.cx, self.images, &job.image, Pinned(&digest)).await?;
             let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
             let declared =
@@ -395,12 +361,16 @@ impl<'a> Draft<'a> {
             facts.other_jobs = self.jobs_of_other_stacks().await?;
         }
         let stack = convert(source, &self.inputs.variables, &facts).await?;
+        let errors = invalid_jobs(&stack, |_| true);
+        if !errors.is_empty() {
+            return Err(errors.into());
+        }
         for old in &stack.predecessors {
             if old.has_only_paths
                 || self.ledger.jobs.get(&self.key.sibling(&old.job)).is_some_and(|it| !it.is_ended())
             {
                 let message = format!("{} has the data that {} would take over", old.job, old.successor);
-                return Err(Refusal::conflict(message, "deploy the files with `covey up --prune`"));
+                return Err(Refusal::conflict(message, "deploy the files with `covey up --prune`").into());
             }
         }
         Ok(stack)
@@ -467,13 +437,24 @@ impl<'a> Draft<'a> {
         Ok(documents)
     }
 
-    async fn submit(self, documents: Vec<JobDocument>) -> Result<Encoded<SubmittedAll>, Refusal> {
-        let Draft { mut cx, ledger, key, inputs, digests, spared, mut notes, .. } = self;
+    async fn submit(mut self, documents: Vec<JobDocument>) -> Result<Encoded<SubmittedAll>, Refusal> {
+        let call = self.submission(documents)?;
+        let Draft { cx, notes, .. } = self;
+        let response = change::submit(cx, call).await?;
+        response.map(|done| SubmittedAll { notes: [notes, done.notes].concat(), ..done })
+    }
+
+    /// Returns the call that makes the release.
+    fn submission(&mut self, documents: Vec<JobDocument>) -> Result<calls::RunAll, Refusal> {
+        let Draft { cx, ledger, key, inputs, digests, spared, dropped, first_origin, notes, .. } = self;
+        let key: &StackKey = key;
+        let ledger: &Ledger = ledger;
         // The first release of a copy comes from the files of its original.
-        let original = ledger.stack_copy(&key).map(|copy| key.sibling(&copy.original));
-        let stack_origin = std::iter::once(&key)
+        let original = ledger.stack_copy(key).map(|copy| key.sibling(&copy.original));
+        let stack_origin = std::iter::once(key)
             .chain(&original)
-            .find_map(|stack| ledger.members(stack).find_map(|(_, record)| record.origin().cloned()));
+            .find_map(|stack| ledger.members(stack).find_map(|(_, record)| record.origin().cloned()))
+            .or(first_origin.take());
         let mut jobs = Vec::new();
         for document in documents {
             let name = document.job()?.name.clone();
@@ -495,8 +476,9 @@ impl<'a> Draft<'a> {
         if jobs.is_empty() {
             return Err(Refusal::conflict(format!("no job of {key} can change"), &notes.join("; ")));
         }
-        cx.forwarded.images = Some(digests);
-        let call = calls::RunAll {
+        cx.forwarded.images = Some(digests.clone());
+        let members = ledger.members(key).map(|(job, _)| job.name.clone());
+        Ok(calls::RunAll {
             jobs,
             keep_images: false,
             keep_origin: false,
@@ -504,11 +486,9 @@ impl<'a> Draft<'a> {
             again: true,
             force: false,
             rerun: false,
-            left_out: ledger.members(&key).map(|(job, _)| job.name.clone()).collect(),
-            release: Some(Box::new(inputs)),
-        };
-        let response = change::submit(cx, call).await?;
-        response.map(|done| SubmittedAll { notes: [notes, done.notes].concat(), ..done })
+            left_out: members.filter(|name| !dropped.contains(name)).collect(),
+            release: Some(Box::new(ReleaseInputs { prune: !dropped.is_empty(), ..inputs.clone() })),
+        })
     }
 }
 

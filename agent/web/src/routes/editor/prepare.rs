@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use api::{
     JobName,
     calls::{self, RunJob},
-    documents::job::{JobDetails, JobState, JobSummary},
+    documents::{
+        job::{JobDetails, JobState, JobSummary},
+        sources::Diagnostic,
+    },
 };
-use compose::{Facts, ImageFacts, OtherJob};
-use jobtext::{
-    pasted::{self, Diagnostic, Known, Outline, Pasted, Source},
-    stack::held_volumes,
-};
+use jobtext::pasted::{self, Jobs, Outline};
 use model::{
     error::{ErrorCode, Refusal},
     job::stack::STACK_LABEL,
@@ -22,7 +21,9 @@ use crate::route::Context;
 
 /// A request to preview or apply a text.
 pub(super) struct Edit {
-    pub(super) pasted: Pasted,
+    pub(super) text: String,
+    /// The stack that is being edited.
+    pub(super) stack: Option<String>,
     pub(super) owner: String,
     /// The versions that the user has seen.
     pub(super) read: Versions,
@@ -31,7 +32,7 @@ pub(super) struct Edit {
 pub(super) struct Prepared {
     pub(super) jobs: Vec<RunJob>,
     pub(super) notes: Vec<Diagnostic>,
-    pub(super) source: Source,
+    pub(super) source: Jobs,
     /// The current versions of the jobs that exist.
     pub(super) read: Versions,
 }
@@ -69,13 +70,9 @@ pub(super) async fn prepare(context: &Context, edit: &Edit) -> Result<Prepared, 
         let hint = "run `covey ui` without --read-only";
         return Err(Refusal::denied("a read-only key may not use the editor", hint).into());
     }
-    let volumes = context.ask(calls::ListVolumes {}).await?.items;
-    let mut facts = Facts { volumes: held_volumes(volumes, &edit.owner), ..Facts::default() };
-    let text = edit.pasted.clone();
-    let first_facts = facts.clone();
-    let outline =
-        parser::run(context, move || pasted::outline(&text, &first_facts)).await?.map_err(Rejected::Text)?;
-    if let Some(stack) = outline.stack.as_ref().or(edit.pasted.stack.as_ref()) {
+    let text = edit.text.clone();
+    let outline = parser::run(context, move || pasted::outline(&text)).await?.map_err(Rejected::Text)?;
+    if let Some(stack) = &edit.stack {
         check_has_no_source(context, &edit.owner, stack).await?;
     }
 
@@ -94,28 +91,24 @@ pub(super) async fn prepare(context: &Context, edit: &Edit) -> Result<Prepared, 
         }
     }
     check_unchanged(&outline, &edit.read, &read)?;
-    facts.images = describe_images(context, &outline).await?;
-    if outline.has_node_paths {
-        facts.other_jobs = jobs_of_other_stacks(context, &outline, &jobs).await?;
-    }
-    let mut notes = left_over(edit, &outline, &jobs);
+    check_images(context, &outline).await?;
+    let notes = left_over(edit, &outline, &jobs);
 
-    let text = edit.pasted.clone();
-    let known = Known { facts, jobs, documents };
-    let parsed = parser::run(context, move || pasted::read(&text, known)).await?.map_err(Rejected::Text)?;
-    notes.extend(parsed.notes);
+    let text = edit.text.clone();
+    let source =
+        parser::run(context, move || pasted::read(&text, documents)).await?.map_err(Rejected::Text)?;
     let mut jobs = Vec::new();
-    for document in parsed.documents {
+    for document in &source.documents {
         let old = document["name"].as_str().and_then(|name| current.get(name));
         jobs.push(RunJob {
             // The ledger compares the version again when it commits. A stopped job is created anew.
             read: old.filter(|old| !old.job.state.is(JobState::Stopped)).and_then(|old| old.read),
             // As after `covey set`, the job still belongs to the file that it came from.
             origin: old.and_then(|old| old.versions.last()?.origin.clone()),
-            document: document.into(),
+            document: document.clone().into(),
         });
     }
-    Ok(Prepared { jobs, notes, source: parsed.source, read })
+    Ok(Prepared { jobs, notes, source, read })
 }
 
 async fn show(context: &Context, job: &JobSummary) -> Result<JobDetails, Refusal> {
@@ -134,51 +127,17 @@ fn check_unchanged(outline: &Outline, seen: &Versions, current: &Versions) -> Re
     Ok(())
 }
 
-async fn describe_images(
-    context: &Context,
-    outline: &Outline,
-) -> Result<BTreeMap<String, ImageFacts>, Rejected> {
-    let mut images = BTreeMap::new();
+async fn check_images(context: &Context, outline: &Outline) -> Result<(), Rejected> {
     for (image, line) in &outline.images {
-        let found = context.ask(calls::InspectImage { reference: image.clone() }).await.map_err(|why| {
-            Rejected::Text(vec![Diagnostic {
-                line: *line,
-                column: None,
-                message: why.message,
-                hint: why.hint,
-            }])
-        })?;
-        images.insert(image.clone(), ImageFacts { ports: found.ports, volumes: found.volumes });
+        let found = context.ask(calls::InspectImage { reference: image.clone() }).await;
+        found.map_err(|why| Rejected::Text(vec![Diagnostic { line: *line, ..Diagnostic::from(why) }]))?;
     }
-    Ok(images)
-}
-
-async fn jobs_of_other_stacks(
-    context: &Context,
-    outline: &Outline,
-    jobs: &[JobSummary],
-) -> Result<Vec<OtherJob>, Refusal> {
-    let mut others = Vec::new();
-    for job in jobs {
-        let Some(stack) = job.labels.get(STACK_LABEL) else { continue };
-        if job.has_ended() || outline.stack.as_ref() == Some(stack) {
-            continue;
-        }
-        let details = show(context, job).await?;
-        let node = details.tasks.into_iter().find_map(|task| task.node);
-        others.push(OtherJob {
-            name: job.name.clone(),
-            stack: stack.clone(),
-            document: details.document,
-            node,
-        });
-    }
-    Ok(others)
+    Ok(())
 }
 
 /// Returns a note for each running job that the user has removed from the text, or has renamed.
 fn left_over(edit: &Edit, outline: &Outline, jobs: &[JobSummary]) -> Vec<Diagnostic> {
-    let stack = outline.stack.as_ref().or(edit.pasted.stack.as_ref());
+    let stack = edit.stack.as_ref();
     let mut notes = Vec::new();
     for job in jobs.iter().filter(|job| !job.has_ended() && !outline.jobs.contains(&job.name)) {
         let is_in_stack = stack.is_some() && job.labels.get(STACK_LABEL) == stack;

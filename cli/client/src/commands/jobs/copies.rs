@@ -45,7 +45,7 @@ pub(super) async fn up(mut args: Run, options: &CopyOptions, session: &Session) 
     let named_owner = options.data_from.as_ref().and_then(|from| from.owner.clone());
     args.owner = args.owner.or(named_owner).or_else(remembered_owner);
     let stack = JobName { owner: args.owner.clone(), name: outline(&args.sources, &args.compose)?.stack };
-    if !session.read(calls::ShowSource { stack: stack.clone() }).await?.has_releases {
+    if !session.read(calls::ShowSource { stack: stack.clone(), release: None }).await?.has_releases {
         let message = "copies need a cell whose upgrade to covey 2.1 is finished";
         return Err(Failure::new(ErrorCode::Unsupported, message, Some("run `covey cell upgrade --finish`")));
     }
@@ -195,8 +195,13 @@ async fn reason_to_skip(
         return Ok(None);
     }
     let documents = real.jobs.iter().map(|job| job.file.document.clone().into()).collect();
-    let call =
-        calls::DiffJobs { documents, owner: args.owner.clone(), keep_images: false, builds: Vec::new() };
+    let call = calls::DiffJobs {
+        documents,
+        owner: args.owner.clone(),
+        keep_images: false,
+        builds: Vec::new(),
+        replaced: Vec::new(),
+    };
     let is_same = |job: &JobDiff| job.from.is_some() && job.from == job.to && job.changed.is_empty();
     let is_unchanged = session.try_read(call).await.is_some_and(|diff| diff.jobs.iter().all(is_same));
     Ok(is_unchanged.then(|| format!("the files change nothing in {stack}")))

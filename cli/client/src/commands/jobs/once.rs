@@ -71,6 +71,7 @@ pub(crate) async fn once(mut args: args::Run, session: &Session) -> Result<(), F
             owner,
             keep_images: false,
             builds: Vec::new(),
+            replaced: Vec::new(),
         };
         return session.show(call, output::diff).await;
     }

@@ -91,7 +91,7 @@ pub(super) async fn follow(args: Follow, session: &Session) -> Result<(), Failur
     let repository = Repository::new(&args.url);
     let named = args.stack.unwrap_or_else(|| JobName { owner: None, name: repository.name() });
     let stack = JobName { owner: named.owner.or(args.owner).or_else(remembered_owner), name: named.name };
-    check_owner(&stack, &session.read(calls::ShowSource { stack: stack.clone() }).await?)?;
+    check_owner(&stack, &session.read(calls::ShowSource { stack: stack.clone(), release: None }).await?)?;
     let shown = session.read(calls::ShowFollowing { stack: stack.clone() }).await?.document;
     let before = shown.following.filter(|before| before.source.url == repository.url);
     let pattern = args.previews.as_ref().filter(|_| before.is_some());

@@ -100,7 +100,7 @@ pub(crate) fn job_in_copy(job: &str, original: &str, services: &[ServiceName]) -
 }
 
 async fn read_stored(stack: &JobName, session: &Session) -> Result<(StackSource, Variables), Failure> {
-    let source = session.read(calls::ShowSource { stack: stack.clone() }).await?;
+    let source = session.read(calls::ShowSource { stack: stack.clone(), release: None }).await?;
     let call = calls::ListVariables { stack: stack.clone(), release: None, show_env: true };
     Ok((source, session.read(call).await?.into_values()))
 }

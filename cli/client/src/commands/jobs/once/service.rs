@@ -98,7 +98,13 @@ pub(super) async fn run(mut args: Run, found: Found, session: &Session) -> Resul
     if args.dry_run {
         let documents = vec![file.document.into()];
         let builds = converted.builds.into_iter().collect();
-        let call = calls::DiffJobs { documents, owner: args.owner, keep_images: false, builds };
+        let call = calls::DiffJobs {
+            documents,
+            owner: args.owner,
+            keep_images: false,
+            builds,
+            replaced: Vec::new(),
+        };
         return session.show(call, output::diff).await;
     }
     check_stack(&converted)?;
