@@ -205,6 +205,7 @@ def changes():
     assert not call("POST", "/upgrade/abort")["changed"] and not call("POST", "/upgrade/finish")["changed"]
     assert call("POST", "/cell/freeze", {"for_ms": 60_000})["frozen"] == call("GET", "/summary")["frozen"]
     assert call("POST", "/cell/thaw")["changed"]
+    assert not call("DELETE", "/cell/page")["changed"]
     assert "pending" in call("GET", "/cell/propagation")
     call("POST", "/cell/rotation/dismiss")
     rotation = call("POST", "/cell/rotation", {"grace_ms": 3_600_000})["id"]
@@ -260,6 +261,7 @@ def refusals():
     """Their success needs a registry, an archive, or another node. Or it would stop containers of other tests."""
     call("POST", "/session", {"code": "0"}, status=401)
     call("POST", "/images/pull", {"reference": "NONE"}, status=400)
+    call("POST", "/cell/page", {"domain": "*.covey.test"}, status=400)
     call("POST", "/images/load", {"path": "none"}, status=400)
     call("POST", JOB + "/stop-here", {"index": 99}, status=404)
     call("DELETE", "/images", query={"reference": "none:1"}, status=404)

@@ -181,7 +181,7 @@ impl Keeper {
             Some(Change::Remove) => {
                 self.propose(Command::Stop { job: job.clone(), index: None }).await?;
                 self.propose(Command::Delete { job: job.clone() }).await?;
-                ("deleted", "covey deleted the proxy: no job has a domain".to_owned())
+                ("deleted", "covey deleted the proxy: no domain is in use".to_owned())
             }
         };
         self.journal.add(of_job(kind, &job, text));

@@ -65,6 +65,14 @@ impl ChangeHandler for calls::SetCell {
     }
 }
 
+impl ChangeHandler for calls::SetPageDomain {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        settings::set(cx, Command::SetPageDomain { domain: self.domain.clone() }).await
+    }
+}
+
 impl DirectHandler for calls::ShowRotation {
     type State = ();
 

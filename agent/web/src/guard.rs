@@ -21,7 +21,12 @@ pub(crate) enum Place {
     Task,
     Loopback,
     Network(Tls),
+    /// The socket of the cell's proxy, which has terminated TLS.
+    Proxy(PageDomain),
 }
+
+/// Returns the domain at which the proxy currently serves the page, if there is one.
+pub type PageDomain = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// Returns a header's value. A non-ASCII value is treated as empty.
 pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -46,6 +51,10 @@ pub(crate) fn check(place: &Place, path: &str, headers: &HeaderMap) -> Result<()
             (["127.0.0.1", "localhost", "::1"].contains(&name), "http", "use 127.0.0.1 or localhost")
         }
         Place::Network(tls) => (tls.has_name(name), "https", "use a name in the server's certificate"),
+        Place::Proxy(domain) => {
+            let is_ours = domain().is_some_and(|ours| ours.eq_ignore_ascii_case(name));
+            (is_ours, "https", "`covey cell show` has the address of the page")
+        }
     };
     if !is_ours {
         return Err(Refusal::denied(format!("`{host}` is not a name of this server"), hint));
@@ -64,6 +73,9 @@ pub(crate) fn protect(headers: &mut HeaderMap) {
     for (name, value) in [
         ("content-security-policy", POLICY),
         ("x-content-type-options", "nosniff"),
+        // Browsers trust the applications on sibling domains more than other sites.
+        ("cross-origin-opener-policy", "same-origin"),
+        ("cross-origin-resource-policy", "same-origin"),
         ("referrer-policy", "no-referrer"),
         ("cache-control", "no-store"),
         ("covey-build", BUILD),

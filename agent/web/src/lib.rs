@@ -19,6 +19,7 @@ mod keys;
 mod metrics;
 mod openapi;
 mod page;
+mod proxy;
 mod route;
 mod routes;
 mod server;
@@ -28,7 +29,9 @@ mod task;
 pub use self::{
     backend::{Backend, PAGE_ID_PREFIX, TokenCaller},
     connection::Tls,
+    guard::PageDomain,
     keys::{Caller, Keys, StoredKeys},
+    proxy::ProxyServer,
     routes::editor::parser::parse_in_thread,
     server::Server,
     task::{CheckCredential, TaskClient, TaskMemory},

@@ -100,7 +100,7 @@ impl Server {
     }
 }
 
-fn router(place: Place, backend: Arc<dyn Backend>, keys: Arc<Keys>) -> Router {
+pub(crate) fn router(place: Place, backend: Arc<dyn Backend>, keys: Arc<Keys>) -> Router {
     let shared = Arc::new(Shared { place, backend, keys, accounts: Mutex::default() });
     let mut router = Router::new()
         .route("/", get(page::index))
@@ -122,7 +122,9 @@ fn router(place: Place, backend: Arc<dyn Backend>, keys: Arc<Keys>) -> Router {
         .method_not_allowed_fallback(no_route(ErrorCode::WrongMethod));
     let backend = shared.backend.clone();
     let is_root = matches!(shared.place, Place::Socket);
-    metrics::add_routes(router.layer(from_fn_with_state(shared, guarded)), &backend, is_root)
+    let is_public = matches!(shared.place, Place::Proxy(_));
+    let router = router.layer(from_fn_with_state(shared, guarded));
+    if is_public { router } else { metrics::add_routes(router, &backend, is_root) }
 }
 
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
@@ -239,7 +241,7 @@ impl Shared {
     fn client_for(&self, caller: Caller, key: Option<(String, Key)>) -> Client {
         let new = |caller: &Caller| Arc::new(Account::new(caller.clone(), self.backend.clone()));
         let account = self.accounts.lock().entry(caller).or_insert_with_key(new).clone();
-        let is_remote = matches!(self.place, Place::Network(_));
+        let is_remote = matches!(self.place, Place::Network(_) | Place::Proxy(_));
         Client { account, keys: self.keys.clone(), key, has_read_only_token: false, is_remote }
     }
 }

@@ -253,6 +253,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Stop(args) => format!("stop {}", args.targets),
         Verb::Rm(args) => args.action(),
         Verb::Wait(args) => format!("wait for {}", args.targets),
+        Verb::Ui(args) if args.domain.is_some() => "change the page's domain".into(),
         Verb::Ui(args) if args.end => "revoke the HTTP API keys".into(),
         Verb::Ui(_) => "open the page and the HTTP API".into(),
         Verb::Login(_) => "log in".into(),

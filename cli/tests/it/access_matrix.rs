@@ -92,6 +92,7 @@ const CALLS: &str = r#"
 {"secrets": {"set_secret": {"secret": {"owner": "ann", "name": "pw"}, "value": "s3cretAA"}}}
 {"secrets": {"remove_secret": {"secret": {"owner": "ann", "name": "pw"}}}}
 {"cell": {"set_cell": {}}}
+{"cell": {"set_page_domain": {}}}
 {"cell": {"freeze": {}}}
 {"cell": {"thaw": {}}}
 {"cell": {"rotate": {"step": {"start": {"grace_ms": 0}}}}}

@@ -298,6 +298,7 @@ fn about_the_cell() -> Vec<Call> {
         Call::from(calls::SaveSnapshot {}),
         Call::from(calls::Freeze { for_ms: Some(7_200_000) }),
         Call::from(calls::Thaw {}),
+        Call::from(calls::SetPageDomain { domain: Some("covey.example.org".into()) }),
         Call::from(calls::ShowCell {}),
         Call::from(calls::SetCell {
             images: Default::default(),

@@ -5,4 +5,5 @@ pub(crate) mod backups;
 pub(crate) mod checkers;
 pub(crate) mod domains;
 pub(crate) mod joint_rollback;
+mod page_domain;
 pub(crate) mod secrets;

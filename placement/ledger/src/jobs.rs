@@ -255,7 +255,7 @@ impl JobRecord {
     }
 
     /// The ports that no other job can have. A scheduled run only borrows the chosen ports of its job.
-    fn held_ports(&self) -> impl Iterator<Item = Published> {
+    pub(crate) fn held_ports(&self) -> impl Iterator<Item = Published> {
         let is_own = |written: &Published| self.run.is_none() || !written.wants_free_port();
         self.stored().published().into_iter().filter(is_own).filter_map(|written| self.resolve(written))
     }
@@ -368,7 +368,8 @@ impl Ledger {
         {
             taken.extend(record.held_ports().map(|port| (port.key(), job)));
         }
-        let has_domain = jobs.values().any(|document| StoredJob::new(document).has_routes());
+        let has_domain =
+            self.page_domain.is_some() || jobs.values().any(|document| StoredJob::new(document).has_routes());
         let mut wanting_free_port = Vec::new();
         for (&job, document) in &jobs {
             for port in StoredJob::new(document).published() {

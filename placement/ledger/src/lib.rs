@@ -219,6 +219,12 @@ pub struct Ledger {
     /// ACME orders and certificates, by domain name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub domains: Arc<BTreeMap<String, DomainRecord>>,
+    /// The domain at which the proxy serves the web page and the HTTP API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page_domain: Option<String>,
+    /// When `page_domain` last changed, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub page_changed_ms: u64,
     /// Tokens by the SHA-256 of their secrets, in hex. Bounded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<String, TokenRecord>,
@@ -299,6 +305,8 @@ impl Default for Ledger {
             secrets: Secrets::default(),
             alerts: Arc::default(),
             domains: Arc::default(),
+            page_domain: None,
+            page_changed_ms: 0,
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),
             removed_users: BTreeSet::new(),
@@ -606,6 +614,10 @@ pub enum Command {
     Mirror(MirrorStep),
     /// The placer orders or stores a domain's certificate.
     Domain(String, DomainStep),
+    /// Serves the web page at a domain, or at none.
+    SetPageDomain {
+        domain: Option<String>,
+    },
     /// The placer corrects wrong times, or deletes what has been kept long enough.
     Clock(ClockStep),
     /// Indexes of batch jobs that have completed.
@@ -660,6 +672,7 @@ impl Command {
             | Command::Copy { .. }
             | Command::Follow { .. }
             | Command::Rotation(RotationStep::Dismiss)
+            | Command::SetPageDomain { .. }
             | Command::StepRelease { .. }
             | Command::CheckTags { .. }
             | Command::StepUpdate { step: UpdateStep::Ready, .. } => level::LEVEL_2_1,
@@ -846,6 +859,7 @@ impl Ledger {
             Command::Volumes(step) => self.step_volumes(at, step),
             Command::Mirror(step) => self.step_mirror(at, step),
             Command::Domain(name, step) => self.step_domain(at, name, step),
+            Command::SetPageDomain { domain } => self.set_page_domain(at, domain.as_deref()),
             Command::Clock(step) => Ok(self.step_clock(at.ms, *step)),
             Command::Complete { done } => Ok(self.complete(at, done)),
         }

@@ -5,6 +5,7 @@ mod budget;
 mod certs;
 mod gates;
 mod hairpin;
+mod page;
 mod routes;
 mod thousand;
 mod upstreams;

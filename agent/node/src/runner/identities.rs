@@ -4,7 +4,8 @@
 //! - `RUN/principal` tells the next agent whom the run acts as.
 //! - `RUN/identity` contains `socket` and `credential`. The task mounts it read-only.
 //!
-//! The server takes the sockets from this module, and serves requests on them.
+//! The server takes the sockets from this module, and serves requests on them. The domain proxy gets such a socket
+//! without having an identity, and the server answers there only requests for the web page.
 
 pub(super) mod credential;
 
@@ -18,7 +19,10 @@ use std::{
     sync::Mutex,
 };
 
-use agent_core::event::{RunId, StartRun};
+use agent_core::{
+    event::{RunId, StartRun},
+    network::domains::proxy::{self, SOCKET_DIRECTORY},
+};
 use host::{clock, sync::locked};
 use model::{
     ids::Principal,
@@ -33,8 +37,6 @@ use super::{
     prepare::{Failure, transient},
 };
 
-/// The directory in the container that holds the socket and the credential.
-const MOUNT_POINT: &str = "/.covey/identity";
 /// The directory in the container that holds the `covey` command.
 const BINARIES: &str = "/.covey/bin";
 const CREDENTIAL_LIFETIME_MS: u64 = 600_000;
@@ -108,18 +110,22 @@ impl Containers {
         start: &StartRun,
         env: &mut BTreeMap<String, String>,
     ) -> Result<Vec<Bind>, Failure> {
-        if start.spec.container.identity.is_none() {
+        if !has_socket(start) {
             return Ok(Vec::new());
         }
-        env.insert(SOCKET_VARIABLE.into(), format!("{MOUNT_POINT}/socket"));
-        env.insert(CREDENTIAL_VARIABLE.into(), format!("{MOUNT_POINT}/credential"));
+        let source = self.files.directory(start.run).map_err(cannot_create)?.join("identity");
+        let socket = Bind { source, target: SOCKET_DIRECTORY.into(), kind: BindKind::Files };
+        if start.spec.container.identity.is_none() {
+            return Ok(vec![socket]);
+        }
+        env.insert(SOCKET_VARIABLE.into(), format!("{SOCKET_DIRECTORY}/socket"));
+        env.insert(CREDENTIAL_VARIABLE.into(), format!("{SOCKET_DIRECTORY}/credential"));
         // Append to `PATH`, so that a `covey` in the image takes precedence.
         let path =
             format!("{}:{BINARIES}", env.get("PATH").map_or(oci::bundle::DEFAULT_PATH, String::as_str));
         env.insert("PATH".into(), path);
-        let source = self.files.directory(start.run).map_err(cannot_create)?.join("identity");
         Ok(vec![
-            Bind { source, target: MOUNT_POINT.into(), kind: BindKind::Files },
+            socket,
             Bind {
                 source: self.binary.mountable().map_err(transient)?,
                 target: Path::new(BINARIES).join("covey"),
@@ -130,7 +136,10 @@ impl Containers {
 
     /// Creates the socket and the credential of a run that is about to start, if it has an identity. Blocking.
     pub(super) fn create_identity(&self, start: &StartRun) -> Result<(), Failure> {
-        let Some(rights) = &start.spec.container.identity else { return Ok(()) };
+        if !has_socket(start) {
+            return Ok(());
+        }
+        let rights = start.spec.container.identity.iter().flatten();
         let principal = Principal::of_task(&start.spec.job, start.run.key, rights);
         let create = || {
             let directory = self.files.ensure_directory(start)?;
@@ -157,6 +166,10 @@ impl Containers {
             ));
         }
     }
+}
+
+fn has_socket(start: &StartRun) -> bool {
+    start.spec.container.identity.is_some() || start.spec.job == proxy::key()
 }
 
 fn cannot_create(error: io::Error) -> Failure {

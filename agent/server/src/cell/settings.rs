@@ -27,6 +27,7 @@ pub(crate) fn describe(ledger: &Ledger, voters: &BTreeSet<NodeId>) -> Cell {
         ranges: ranges.clone(),
         retired_ranges: ledger.ranges_in_use().into_iter().filter(|range| !ranges.contains(range)).collect(),
         site_authority: site_root(ledger).map(str::to_owned),
+        page: ledger.page_origin(),
         settings: settings(ledger),
         changed: None,
     }
@@ -68,7 +69,13 @@ type Values = BTreeMap<String, String>;
 
 fn values(ledger: &Ledger) -> Values {
     let ranges: Vec<String> = ledger.network.ranges.iter().map(ToString::to_string).collect();
-    settings(ledger).as_text().into_iter().chain([("range".to_owned(), ranges.join(","))]).collect()
+    let page = ledger.page_origin().map(|origin| ("page".to_owned(), origin));
+    settings(ledger)
+        .as_text()
+        .into_iter()
+        .chain([("range".to_owned(), ranges.join(","))])
+        .chain(page)
+        .collect()
 }
 
 /// Completes "ann changed …".

@@ -1,5 +1,6 @@
 //! Serves the sockets of tasks that have an identity, using either covey's framed protocol or HTTP. Requests
-//! are handled like a user's, with the task as the principal.
+//! are handled like a user's, with the task as the principal. The domain proxy's socket is different: it serves
+//! the web page, and each request there needs a user's key.
 
 use std::{
     collections::BTreeMap,
@@ -8,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use agent_core::network::domains::proxy;
 use agent_node::runner::{Credential, TaskSocket};
 use gossip::frame;
 use host::clock;
@@ -19,7 +21,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use web::{Caller, TaskClient, TaskMemory};
+use web::{Caller, ProxyServer, TaskClient, TaskMemory};
 
 use super::{http, strangers::REFUSED_REQUEST_TIMEOUT};
 use crate::{
@@ -126,6 +128,10 @@ impl Task {
     /// Accepts connections forever. Returns only if the listener cannot be set up.
     async fn accept(self: &Arc<Self>, listener: std::os::unix::net::UnixListener) -> io::Result<()> {
         let listener = UnixListener::from_std(listener)?;
+        if self.is_proxy() {
+            self.serve_page(listener).await;
+            return Ok(());
+        }
         let mut open = JoinSet::new();
         loop {
             let Ok((stream, _)) = listener.accept().await else {
@@ -144,6 +150,27 @@ impl Task {
                 // Reject one connection at a time. The rest wait in the kernel's backlog.
                 Err(refusal) => refuse(stream, refusal).await,
             }
+            sleep(ACCEPT_INTERVAL).await;
+        }
+    }
+
+    fn is_proxy(&self) -> bool {
+        self.caller.user.task().is_some_and(|task| task.job == proxy::key())
+    }
+
+    /// Serves what the proxy forwards for the page's domain. Never returns.
+    async fn serve_page(&self, listener: UnixListener) {
+        let server = self.shared.server.clone();
+        let backend = Arc::new(http::Agent(server.clone()));
+        let domain = Box::new(move || server.common.cell.state().page_domain.clone());
+        let mut page = ProxyServer::new(backend, domain);
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            };
+            page.serve(stream);
+            // Each request has its own connection, so this bounds the work that strangers can cause.
             sleep(ACCEPT_INTERVAL).await;
         }
     }

@@ -141,6 +141,10 @@ pub(super) fn changes() -> Vec<Route> {
             let logs = LogSettings { logs, logs_headers };
             calls::SetCell { lost_after_ms, range, node_loss, domains, images, logs }
         }),
+        route!(POST "/v1/cell/page", "Serves the web page at a domain, and signs all browsers out", (domain: String) -> Cell,
+            |_| calls::SetPageDomain { domain: Some(domain) }),
+        route!(DELETE "/v1/cell/page", "Stops serving the web page at its domain, and signs all browsers out", () -> Cell,
+            |_| calls::SetPageDomain { domain: None }),
         Route::post::<calls::Freeze>("/v1/cell/freeze"),
         Route::post::<calls::Thaw>("/v1/cell/thaw"),
         route!(POST "/v1/cell/rotation", "Starts a rotation of the cell's certificate authority", (

@@ -39,6 +39,9 @@ pub(crate) fn cell(cell: &Cell) -> String {
     for range in &cell.retired_ranges {
         line("earlier range", format!("{range}: running tasks keep their addresses until they restart"));
     }
+    if let Some(url) = &cell.page {
+        line("page", printable(url).into_owned());
+    }
     for (name, value) in cell.settings.as_text() {
         line(&printable(&name), printable(&value).into_owned());
     }

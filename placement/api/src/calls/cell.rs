@@ -67,6 +67,17 @@ calls! {
         events: ["cell_set"],
     }
 
+    /// Serves the web page and the HTTP API at a domain, through the proxy. A change signs all browsers out.
+    pub struct SetPageDomain {
+        /// Without a domain, the proxy stops serving the page.
+        domain: Option<String> [MAX_URL],
+    } -> Cell {
+        route: Change,
+        verb: Verb::new("ui --domain", Need::Admin, Audited::AtEnd),
+        action: |call, action| action.with(call.domain.as_deref().unwrap_or("off")),
+        events: ["cell_set"],
+    }
+
     /// Asks all nodes whether they have applied the committed changes.
     pub struct ShowPropagation {
         /// The last ledger entry that counts. The default is the placer's newest.

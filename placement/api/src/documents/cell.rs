@@ -50,6 +50,9 @@ pub struct Cell {
     /// The root certificate of the cell's authority for internal domains, in PEM. Absent while no domain uses it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub site_authority: Option<String>,
+    /// The URL at which the proxy serves the web page. Absent until `covey ui --domain` sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub page: Option<String>,
     pub settings: CellSettings,
     /// Whether any setting changed. Only present for `cell set`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -179,11 +179,13 @@ pub enum DomainStep {
     Forget,
 }
 
-/// A route of a job in the ledger.
+/// A route of a job in the ledger, or that of the cell's web page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobRoute {
     pub route: Route,
     pub job: JobKey,
+    /// Whether the route leads to the agent's web page. `job` is then the proxy's own job.
+    pub is_page: bool,
     pub is_stopped: bool,
     /// Whether the job scales to zero, so that a request may have to wait for its start.
     pub may_sleep: bool,
@@ -209,20 +211,20 @@ impl JobRoute {
 }
 
 impl Ledger {
-    /// Returns the routes of all jobs, including stopped ones. If a recovery gave a domain to two owners, the
-    /// older job wins.
+    /// Returns the routes of all jobs, including stopped ones, and that of the page. If a recovery gave a domain
+    /// to two owners, the older job wins.
     pub fn routes(&self) -> Vec<JobRoute> {
         let index = self.index();
         let mut jobs: Vec<_> =
             index.with_domain.keys().filter_map(|key| Some((key, self.jobs.get(key)?))).collect();
         jobs.sort_by_key(|(_, record)| record.uid);
-        let mut all: Vec<JobRoute> = Vec::new();
+        let mut all = Vec::from_iter(self.page_route());
         let mut owners: BTreeMap<String, &str> = BTreeMap::new();
         for (key, record) in jobs {
             let job = record.job().ok();
             for route in Route::all_in(&record.document) {
                 let first_owner = *owners.entry(route.name.clone()).or_insert(key.owner.as_str());
-                if first_owner == key.owner {
+                if first_owner == key.owner && self.check_not_page(&route).is_ok() {
                     let port = job.as_ref().and_then(|job| record.port_of_route(job, &route));
                     let is_stopped = record.stopped;
                     let changed_ms = record.changed_ms;
@@ -234,6 +236,7 @@ impl Ledger {
                     all.push(JobRoute {
                         route,
                         job: key.clone(),
+                        is_page: false,
                         is_stopped,
                         may_sleep,
                         port,
@@ -305,6 +308,7 @@ impl Ledger {
             taken.extend(Route::all_in(&record.document).map(|route| (key.clone(), route, record.stopped)));
         }
         for (key, route) in new {
+            self.check_not_page(&route)?;
             for (other, theirs, is_stopped) in &taken {
                 if theirs.name == route.name && other.owner != key.owner {
                     let message = format_args!("the domain {} belongs to `{}`", route.name, other.owner);

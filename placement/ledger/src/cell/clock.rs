@@ -94,6 +94,7 @@ impl Ledger {
         setback.past(&mut self.clock_ms);
         setback.past(&mut self.expired_ms);
         setback.past(&mut self.thawed_ms);
+        setback.past(&mut self.page_changed_ms);
         if let Some(freeze) = self.freeze.as_mut().filter(|freeze| freeze.since_ms > setback.to_ms) {
             setback.past(&mut freeze.since_ms);
             freeze.until_ms.iter_mut().for_each(|until_ms| setback.deadline(until_ms));

@@ -330,3 +330,34 @@ fn an_older_version_never_gets_a_route_with_a_checker() {
         assert_eq!(model::job::keys::JOB.level_of(&document("web", domain)), 2);
     }
 }
+
+fn set_page(ledger: &mut Ledger, name: Option<&str>) -> String {
+    apply(ledger, Command::SetPageDomain { domain: name.map(str::to_owned) })
+}
+
+#[test]
+fn the_page_and_a_job_never_share_a_name() {
+    frozen("page_domain", &Command::SetPageDomain { domain: Some("covey.a.org".into()) });
+    let ledger = &mut cell();
+    ledger.level = 1;
+    assert!(set_page(ledger, Some("covey.a.org")).contains("needs ledger level 2"));
+    ledger.level = ledger::level::LEVEL;
+    assert_eq!(submit(ledger, &[("root/web", json!("a.org/app"))]), "");
+    assert_eq!(set_page(ledger, Some("a.org")), "the job root/web has the domain a.org");
+    for name in ["*.a.test", "b.org/page", "b.org=http", "https://b.org", "xn--0.org", ""] {
+        assert!(set_page(ledger, Some(name)).contains("cannot be the page's domain"), "{name}");
+    }
+
+    assert_eq!(set_page(ledger, Some("Covey.a.org")), "");
+    assert_eq!(set_page(ledger, Some("covey.a.org")), "");
+    assert_eq!(ledger.page_origin().as_deref(), Some("https://covey.a.org"));
+    let page = ledger.routes().into_iter().find(|it| it.is_page).unwrap();
+    assert_eq!(page.route.name, "covey.a.org");
+    for (job, domain) in [("root/api", "covey.a.org/static"), ("ann/api", "covey.a.org")] {
+        let refusal = submit(ledger, &[(job, json!(domain))]);
+        assert_eq!(refusal, "the domain covey.a.org belongs to the cell's web page");
+    }
+
+    assert_eq!(set_page(ledger, None), "");
+    assert_eq!(submit(ledger, &[("root/api", json!("covey.a.org"))]), "");
+}

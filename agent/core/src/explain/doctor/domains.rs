@@ -46,7 +46,8 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Problem> {
             .values()
             .filter_map(|route| Some(certificate_finding(domains, route, now_ms)?.of_job(&route.job))),
     );
-    let lacks_port = |it: &&JobRoute| !it.is_stopped && it.port.is_none() && it.route.redirect.is_none();
+    let lacks_port =
+        |it: &&JobRoute| !it.is_stopped && !it.is_page && it.port.is_none() && it.route.redirect.is_none();
     for JobRoute { route, job, .. } in domains.routes.iter().filter(lacks_port) {
         let text = format!("{route} routes to a port that the current version of {job} does not have");
         let hint = "run the job's file again";
@@ -108,9 +109,9 @@ fn loop_findings(domains: &Domains) -> Vec<Problem> {
     running.loops().into_iter().map(describe).collect()
 }
 
-/// Lists the routes of the jobs that `may_read` accepts, sorted by domain and path.
+/// Lists the page's route and those of the jobs that `may_read` accepts, sorted by domain and path.
 pub fn list_domains(domains: &Domains, now_ms: u64, may_read: impl Fn(&JobKey) -> bool) -> Vec<DomainRoute> {
-    let readable = domains.routes.iter().filter(|route| may_read(&route.job));
+    let readable = domains.routes.iter().filter(|route| route.is_page || may_read(&route.job));
     let names = domains.deciding_routes();
     let mut items = Vec::new();
     for route in readable {
@@ -138,7 +139,7 @@ fn describe_route(domains: &Domains, route: &JobRoute, deciding: &JobRoute, now_
         domain: route.route.name.clone(),
         path: route.route.path.clone(),
         url: route.route.url(),
-        settings: route.route.settings(),
+        settings: if route.is_page { vec!["the cell's web page".to_owned()] } else { route.route.settings() },
         owner: route.job.owner.clone(),
         job: route.job.name.clone(),
         stopped: route.is_stopped,

@@ -3,6 +3,7 @@
 pub mod budget;
 mod logging;
 mod login;
+mod page;
 mod routes;
 pub mod shedding;
 mod supplied;
@@ -135,6 +136,8 @@ fn stream_close_delay(domains: &Domains) -> &'static str {
 const NAME: &str = model::job::eligibility::PROXY_JOB;
 /// The name of the root-owned secret that holds the proxy's configuration.
 pub const CONFIGURATION: &str = model::job::eligibility::PROXY_CONFIGURATION;
+/// The directory in which a task finds its socket to the node's agent. The proxy's socket serves only the web page.
+pub const SOCKET_DIRECTORY: &str = "/.covey/identity";
 /// Marks the job as covey's own. Another job of this name is left alone.
 const LABEL: &str = "covey";
 
@@ -152,7 +155,7 @@ pub enum Change {
     Remove,
 }
 
-/// Returns the change that the proxy job needs, if any. The job exists as long as any job has a domain.
+/// Returns the change that the proxy job needs, if any. The job exists as long as a job or the page has a domain.
 ///
 /// An admin's edits are preserved except for the image and the variables that covey derives. A job that they
 /// stopped is not restarted.
@@ -186,6 +189,10 @@ fn with_settings(mut document: Value, domains: &Domains) -> Option<Value> {
             None => env.remove(name),
         };
     }
+    // covey 2.0 started the proxy without the socket, so such a proxy must restart. Newer jobs have the variable.
+    if domains.routes.iter().any(|it| it.is_page) {
+        env.insert(page::SOCKET_VARIABLE.to_owned(), page::socket().into());
+    }
     Some(document)
 }
 
@@ -214,7 +221,7 @@ fn job(image: &str) -> Value {
             "privileges": { "host_users": true, "capabilities": ["NET_BIND_SERVICE"] },
             "user": "65532:65532",
             "volumes": [{ "path": "/tmp", "tmpfs": "16MiB" }],
-            "env": { "XDG_CONFIG_HOME": "/tmp", "XDG_DATA_HOME": "/tmp" },
+            "env": { "XDG_CONFIG_HOME": "/tmp", "XDG_DATA_HOME": "/tmp", (page::SOCKET_VARIABLE): page::socket() },
         },
     })
 }

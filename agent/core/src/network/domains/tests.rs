@@ -2,6 +2,7 @@
 
 mod certificates;
 mod login;
+mod page;
 mod servers;
 
 use std::convert::Infallible;
@@ -31,6 +32,7 @@ fn route(job: &str, text: &str) -> JobRoute {
     JobRoute {
         route: Route::parse(text).unwrap(),
         job,
+        is_page: false,
         is_stopped: false,
         may_sleep: false,
         port: Some(80),

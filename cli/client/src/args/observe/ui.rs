@@ -14,6 +14,7 @@ use crate::args::values::times::DurationArg;
 /// prints a link or key for that address.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey ui\n  \
+    covey ui --domain covey.example.org                the page for your team\n  \
     covey ui --key --port 7412                         for curl -H \"Authorization: Bearer KEY\"\n  \
     covey ui --qr --read-only                          a link for a phone\n  \
     covey ui --on-node --key --read-only --ttl 30d     a key for monitoring")]
@@ -39,6 +40,9 @@ pub(crate) struct Ui {
     /// As --on-node, and show the link as a QR code
     #[arg(long, conflicts_with = "key")]
     pub(crate) qr: bool,
+    /// Serve the page at this domain through the cell's proxy, or `off`; a change signs all browsers out
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["port", "read_only", "key", "ttl", "on_node", "qr", "end"])]
+    pub(crate) domain: Option<String>,
     /// Stop your local `covey ui` processes, and revoke your keys on the node
     #[arg(long, conflicts_with_all = ["port", "read_only", "key", "ttl", "on_node", "qr"])]
     pub(crate) end: bool,

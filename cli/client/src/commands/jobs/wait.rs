@@ -353,7 +353,16 @@ async fn until_served(
     session: &Session,
 ) -> Result<BTreeSet<String>, Failure> {
     let routes = jobs.iter().flat_map(|job| Route::all_in(&job["document"]));
-    let urls: BTreeSet<String> = routes.map(|route| route.url()).collect();
+    until_urls_served(routes.map(|route| route.url()).collect(), "the jobs continue", timeout, session).await
+}
+
+/// Like [`until_served`], for the URLs of routes. `goes_on` is shown if the user interrupts the wait.
+pub(crate) async fn until_urls_served(
+    urls: BTreeSet<String>,
+    goes_on: &str,
+    timeout: Option<DurationArg>,
+    session: &Session,
+) -> Result<BTreeSet<String>, Failure> {
     if urls.is_empty() {
         return Ok(urls);
     }
@@ -362,7 +371,7 @@ async fn until_served(
         say!("hint: an admin can run `covey node label NODE public=true` for each node that they point to");
         return Ok(urls);
     }
-    let waiter = Waiter::new("the jobs continue", "`covey why` shows whether the domains work");
+    let waiter = Waiter::new(goes_on, "`covey why` shows whether the domains work");
     let mut obstacles: Vec<Obstacle> = urls.iter().map(|url| unconfirmed(url)).collect();
     let goal = async || -> Result<Step, Failure> {
         obstacles = find_obstacles(&urls, session).await;

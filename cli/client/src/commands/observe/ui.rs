@@ -1,5 +1,6 @@
 //! `covey ui`: serves the page and the HTTP API on loopback, and passes their requests to the cell with the user's credentials.
 
+mod domain;
 #[cfg_attr(not(target_os = "linux"), path = "ui/lock_files.rs")]
 mod processes;
 
@@ -35,6 +36,9 @@ use crate::{
 };
 
 pub(crate) async fn ui(args: Ui, session: &Session) -> Result<(), Failure> {
+    if let Some(name) = &args.domain {
+        return domain::set(name, session).await;
+    }
     let options = NewKey { for_page: !args.key, read_only: args.read_only, ttl_ms: args.ttl.millis() };
     if args.end {
         let processes =

@@ -8,7 +8,7 @@ use ledger::JobRoute;
 use model::job::domain::{Redirect, Route};
 use serde_json::{Value, json};
 
-use super::{Inputs, answer, logging, login, upstream};
+use super::{Inputs, answer, logging, login, page, upstream};
 use crate::network::domains::route_map::RouteMap;
 
 /// Builds Caddy's routes for one port. The last one answers all remaining requests with 404.
@@ -64,6 +64,9 @@ fn checks(inputs: &Inputs<'_>, served: &JobRoute, map: &RouteMap<'_>) -> Vec<Val
 
 fn response(inputs: &Inputs<'_>, served: &JobRoute) -> Vec<Value> {
     let route = &served.route;
+    if served.is_page {
+        return vec![page::handler(inputs)];
+    }
     if let Some(target) = &route.redirect {
         return redirect(route, target);
     }
