@@ -130,6 +130,26 @@ def editor():
     call("POST", JOB + "/stop", name="shop-web")
 
 
+def stacks():
+    stack = "/stacks/{owner}/{name}"
+    db = {"name": "till-db", "stack": "till", "task": WEB["task"]}
+    web = db | {"name": "till-web", "depends_on": {"till-db": "started"}}
+    call("POST", "/jobs/apply", {"documents": [db, web]})
+    call("POST", JOB + "/set", {"patch": {"task": {"env": {"KEY": "private"}}}}, name="till-web")
+    overview = call("GET", "/summary" + stack, name="till")
+    needs = {service["service"]: service["depends_on"] for service in overview["services"]}
+    assert needs == {"db": {}, "web": {"till-db": "started"}} and len(overview["releases"]) == 2, overview
+    [job] = call("GET", stack + "/releases/{release}/diff", name="till", release=2)["jobs"]
+    assert job["job"] == "till-web" and "env" in job["changed"] and "private" not in job["changed"], job
+    assert [job["name"] for job in call("POST", stack + "/stop", name="till")["jobs"]] == ["till-web", "till-db"]
+    call("POST", stack + "/restart", name="till", status=404)
+    assert all(job["changed"] for job in call("POST", stack + "/start", name="till")["jobs"])
+    assert len(call("POST", stack + "/remove", {}, name="till")["jobs"]) == 2
+    call("GET", JOB, name="till-db", status=404)
+    call("POST", stack + "/follow", {"url": "git@host:till", "previews": "*"}, name="till", status=400)
+    call("POST", stack + "/unfollow", {}, name="till", status=404)
+
+
 def reads():
     for path in ["/whatif/crash", "/whatif/drain"]:
         assert call("GET", path, query={"nodes": "rack=r1"})["tasks"]
@@ -292,11 +312,11 @@ def generated():
     command += ["--header", f"Authorization: Bearer {KEY}", "--checks", ",".join(CHECKS + ["not_a_server_error"])]
     command += ["--phases", "fuzzing", "--max-examples", os.environ.get("EXAMPLES", "3"), "--generation-deterministic"]
     command += ["--suppress-health-check", "all", "--request-timeout", "60", "--no-shrink", "--warnings", "off"]
-    subprocess.run(command + ["--exclude-path-regex", "/(stream|export|snapshot|freeze|rotation|store|watch|session|nodes/.*/prune)$"], check=True)
+    subprocess.run(command + ["--exclude-path-regex", "/(stream|export|snapshot|freeze|rotation|store|watch|session|follow|nodes/.*/prune)$"], check=True)
 
 
 SCHEMA.validate()
-for step in [submit, users, streams, kinds, backups, editor, reads, dry_runs, changes, refusals, generated]:
+for step in [submit, users, streams, kinds, backups, editor, stacks, reads, dry_runs, changes, refusals, generated]:
     step()
 call("DELETE", "/session")
 assert not unused, f"add requests for these: {unused}"

@@ -66,7 +66,7 @@ pub(crate) use self::status::update_status::needs_approval;
 pub use estimate::count::INTERVAL_MS as LOAD_INTERVAL_MS;
 pub use leaderless::self_report;
 pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};
-pub use preview::preview_jobs;
+pub use preview::{describe_changes, preview_jobs};
 pub use release_events::release_events;
 pub use storage::mirrors::mirror_events;
 

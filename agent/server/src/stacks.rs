@@ -1,14 +1,19 @@
 //! Requests that show stacks and their releases.
 
+mod diff;
 mod tags;
 
 use std::collections::BTreeMap;
 
-use agent_core::{explain::documents::Seen, place::RolloutStatus};
+use agent_core::{
+    explain::documents::Seen,
+    place::{PlacerCore, RolloutStatus},
+};
 use api::{
     calls,
     documents::{
         Single,
+        job::JobSummary,
         stack::{ReleaseFailure, ReleaseItem, StackDetails},
     },
 };
@@ -19,7 +24,7 @@ use ledger::{
 };
 use model::{
     error::{ErrorCode, Refusal},
-    ids::{JobKey, Principal},
+    ids::Principal,
 };
 
 use crate::{
@@ -36,51 +41,72 @@ use crate::{
 /// How many waiting jobs or failed releases in a response get Compose terms. Each one needs a conversion of its stack.
 const MAX_REWORDED: usize = 10;
 
+/// The state of a stack's jobs, as the placer sees it.
+struct Members {
+    jobs: Vec<JobSummary>,
+    /// Why a job's rollout is not complete, by the job's name.
+    waiting: BTreeMap<String, String>,
+}
+
+impl Members {
+    fn new(core: &PlacerCore, ledger: &Ledger, key: &StackKey) -> Members {
+        let jobs = ledger.members(key).filter_map(|(job, _)| core.job(job)).collect();
+        let mut waiting = BTreeMap::new();
+        for (job, _) in ledger.members(key) {
+            if let Some(RolloutStatus::InProgress(why)) = core.rollout_status(job) {
+                waiting.insert(job.name.clone(), why);
+            }
+        }
+        Members { jobs, waiting }
+    }
+
+    /// Describes the stack with the release `number`, or else with its latest one.
+    fn into_details(
+        self,
+        seen: &Seen,
+        reader: &Principal,
+        key: &StackKey,
+        number: Option<u64>,
+    ) -> Result<StackDetails, Refusal> {
+        let Members { jobs, mut waiting } = self;
+        let git = following::shown(&seen.ledger, key);
+        let is_followed = git.following.is_some();
+        let details =
+            StackDetails { name: key.name.clone(), owner: key.owner.clone(), git, ..StackDetails::default() };
+        let stack = match readable_stack(&seen.ledger, reader, key) {
+            Err(why) if why.code == ErrorCode::NotFound && is_followed && number.is_none() => {
+                return Ok(details);
+            }
+            stack => stack?,
+        };
+        let release = number.map_or(stack.latest(), |number| stack.release(number));
+        let release = release.ok_or_else(|| no_release(seen, key))?;
+        let has_returned =
+            |job: &String| release.open_rollback().is_some_and(|it| it.outcomes.contains_key(job));
+        let is_running = release.state == ReleaseState::Running;
+        waiting.retain(|job, _| is_running && release.changed.contains(job) || has_returned(job));
+        Ok(StackDetails {
+            release: describe(release, key, reader),
+            last_done: stack.last_done().map(|done| done.number),
+            tags: tags::describe(&seen.ledger, key),
+            jobs,
+            waiting,
+            ..details
+        })
+    }
+}
+
 impl ReadHandler for calls::ShowStack {
     type State = ();
 
     fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
         let key = cx.key(&self.stack);
         let reader = cx.stamp.principal.clone();
-        let number = self.release;
-        let members: Vec<JobKey> = cx.ledger().members(&key).map(|(job, _)| job.clone()).collect();
+        let ledger = cx.ledger();
         Query::from_state(move |core| {
-            let jobs = members.iter().filter_map(|job| core.job(job)).collect();
-            let mut waiting = BTreeMap::new();
-            for job in &members {
-                if let Some(RolloutStatus::InProgress(why)) = core.rollout_status(job) {
-                    waiting.insert(job.name.clone(), why);
-                }
-            }
+            let members = Members::new(core, &ledger, &key);
             Box::new(move |seen, coverage| {
-                let git = following::shown(&seen.ledger, &key);
-                let stack = match readable_stack(&seen.ledger, &reader, &key) {
-                    Err(why)
-                        if why.code == ErrorCode::NotFound && git.following.is_some() && number.is_none() =>
-                    {
-                        let document =
-                            StackDetails { name: key.name, owner: key.owner, git, ..StackDetails::default() };
-                        return Ok(Single { coverage, document });
-                    }
-                    stack => stack?,
-                };
-                let release = number.map_or(stack.latest(), |number| stack.release(number));
-                let release = release.ok_or_else(|| no_release(seen, &key))?;
-                let has_returned =
-                    |job: &String| release.open_rollback().is_some_and(|it| it.outcomes.contains_key(job));
-                let is_running = release.state == ReleaseState::Running;
-                waiting.retain(|job, _| is_running && release.changed.contains(job) || has_returned(job));
-                let document = StackDetails {
-                    release: describe(release, &key, &reader),
-                    last_done: stack.last_done().map(|done| done.number),
-                    tags: tags::describe(&seen.ledger, &key),
-                    name: key.name,
-                    owner: key.owner,
-                    git,
-                    jobs,
-                    waiting,
-                };
-                Ok(Single { coverage, document })
+                Ok(Single { coverage, document: members.into_details(seen, &reader, &key, self.release)? })
             })
         })
     }
@@ -123,6 +149,40 @@ impl ReadHandler for calls::ListReleases {
             }
         }
         if reworded == 0 { Ok(response) } else { response.map(|_| releases) }
+    }
+}
+
+impl ReadHandler for calls::SummarizeStack {
+    type State = ();
+
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let key = cx.key(&self.stack);
+        let reader = cx.stamp.principal.clone();
+        Query::from_survey(move |view| {
+            let ledger = &view.seen.ledger;
+            let details =
+                Members::new(view.core, ledger, &key).into_details(view.seen, &reader, &key, None)?;
+            let mut overview = view.survey.stack(view.core, view.seen, details, view.may_read);
+            let releases = ledger.stacks.get(&key).into_iter().flat_map(|stack| stack.releases.iter().rev());
+            overview.releases = releases.map(|release| describe(release, &key, &reader)).collect();
+            Ok(overview)
+        })
+    }
+}
+
+impl ReadHandler for calls::DiffRelease {
+    type State = ();
+
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let key = cx.key(&self.stack);
+        let reader = cx.stamp.principal.clone();
+        let number = self.release;
+        let query = Query::from_ledger(move |seen, _| {
+            let stack = readable_stack(&seen.ledger, &reader, &key)?;
+            let release = stack.release(number).ok_or_else(|| no_release(seen, &key))?;
+            Ok(diff::with_previous(&key, stack, release))
+        });
+        query.in_own_thread()
     }
 }
 

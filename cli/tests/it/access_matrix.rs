@@ -33,6 +33,8 @@ const CALLS: &str = r#"
 {"jobs": {"list_versions": {JOB}}}
 {"stacks": {"show_stack": {"stack": {"owner": "ann", "name": "none"}}}}
 {"stacks": {"list_releases": {"stack": {"owner": "ann", "name": "none"}}}}
+{"stacks": {"summarize_stack": {"stack": {"owner": "ann", "name": "none"}}}}
+{"stacks": {"diff_release": {"stack": {"owner": "ann", "name": "none"}, "release": 1}}}
 {"tasks": {"list_tasks": {JOB}}}
 {"tasks": {"show_task": {JOB, "index": 0}}}
 {"explain": {"explain_job": {JOB}}}
@@ -351,6 +353,7 @@ const ENTER_BY_COMMAND: &str =
 const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
+    SummarizeStack DiffRelease
     ShowStack ListReleases ShowSource PlanStack ListVariables CopyStack StartBuild ShowFollowing ReportFollowing
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
     ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains

@@ -205,6 +205,8 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         Call::from(calls::ListDomains {}),
         Call::from(calls::ShowStack { stack: name(), release: Some(4) }),
         Call::from(calls::ListReleases { stack: name() }),
+        Call::from(calls::SummarizeStack { stack: name() }),
+        Call::from(calls::DiffRelease { stack: name(), release: 4 }),
         Call::from(calls::ListSecrets {}),
         Call::from(calls::SetSecret { secret: name(), value: Secret::encode(b"p"), by_run: true }),
         Call::from(calls::RemoveSecret { secret: name() }),

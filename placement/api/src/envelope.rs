@@ -10,7 +10,7 @@ use crate::{
         change, diff, doctor, images, job, mirrors, node, sources, usage, volumes, why,
     },
     http,
-    observe::{monitoring, problems, series, sql, summary, traffic},
+    observe::{monitoring, problems, series, sql, stack, summary, traffic},
 };
 
 /// A response as a client receives it. In JSON, all fields stand next to those of the document.
@@ -107,6 +107,7 @@ with_coverage! {
     series::PastUsage => coverage,
     series::Series => coverage,
     sql::SqlAnswer => coverage,
+    stack::StackOverview => coverage,
     summary::CellSummary => coverage,
     summary::FoundJobs => coverage,
     traffic::AccessLog => list.coverage,

@@ -27,6 +27,7 @@ pub mod rotation;
 pub mod secret;
 pub mod selector;
 pub mod short_forms;
+pub mod stacks;
 pub mod upgrades;
 
 pub use self::{

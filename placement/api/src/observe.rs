@@ -6,6 +6,7 @@ pub mod monitoring;
 pub mod problems;
 pub mod series;
 pub mod sql;
+pub mod stack;
 pub mod summary;
 pub mod traffic;
 pub mod usage;

@@ -5,6 +5,7 @@
 
 mod jobs;
 mod nodes;
+mod stacks;
 mod updates;
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
@@ -114,6 +115,7 @@ impl Survey {
         let jobs = worst_first(lines, &found);
         summary.job_counts.troubled = jobs.iter().filter(|job| job.troubled).count() as u32;
         summary.jobs = jobs::lines(view, jobs.iter().take(MAX_SUMMARY_ITEMS));
+        stacks::add_to(&mut summary, &jobs);
         let activation = core.activation();
         let last_lines = BTreeMap::new();
         Some(Survey { seen, activation, reuse_ms, summary, problems: found, not_running, jobs, last_lines })

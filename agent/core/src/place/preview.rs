@@ -1,9 +1,9 @@
 //! What the submission of a job would change: `covey diff`.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use api::documents::diff::JobDiff;
-use ledger::{Answer, Command, Entry, JobRecord, Ledger, Submission, Submissions};
+use ledger::{Answer, Command, Entry, Ledger, Submission, Submissions};
 use model::{
     error::Refusal,
     ids::JobKey,
@@ -16,6 +16,7 @@ use placement::{
     plan::preview,
     view::View,
 };
+use serde_json::Value;
 
 use super::PlacerCore;
 
@@ -75,17 +76,24 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff
         owner: job.owner.clone(),
         from: before.map(|before| before.version.number),
         to: Some(record.version.number),
-        changed: before.map_or(String::new(), |before| describe_changes(before, record)),
+        changed: before.map_or(String::new(), |before| {
+            describe_changes(&before.document, &before.images, &record.document, &record.images)
+        }),
         stages,
         tasks: preview(&next, &cell.view, job),
     })
 }
 
 /// Lists the keys that change, and the image names that resolve to another digest.
-fn describe_changes(before: &JobRecord, after: &JobRecord) -> String {
-    let mut changes = vec![effective_difference(&before.document, &after.document)];
-    for (name, new) in &after.images {
-        let Some(old) = before.images.get(name) else { continue };
+pub fn describe_changes(
+    before: &Value,
+    images_before: &BTreeMap<String, String>,
+    after: &Value,
+    images_after: &BTreeMap<String, String>,
+) -> String {
+    let mut changes = vec![effective_difference(before, after)];
+    for (name, new) in images_after {
+        let Some(old) = images_before.get(name) else { continue };
         let old = Pinned(old);
         let new = Pinned(new);
         if !old.is_same(new) {

@@ -170,7 +170,7 @@ pub(super) fn changes() -> Vec<Route> {
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Demote }),
         route!(POST "/v1/nodes/{node}/capacity", "Sets the maximum capacity of a worker", (capacity: Resources) -> RoleChanged,
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Capacity(capacity) }),
-        Route::post::<calls::PruneNode>("/v1/nodes/{node}/prune"),
+        Route::post::<calls::PruneNode>("/v1/nodes/{node}/prune").for_page(),
         Route::post::<calls::SetLogLevel>("/v1/nodes/{node}/log-level"),
         route!(DELETE "/v1/nodes/{node}", "Permanently removes a node that is gone", (
             /// Removes the node even if it is alive.
@@ -197,7 +197,8 @@ pub(super) fn images() -> Vec<Route> {
         Route::post::<calls::PullImage>("/v1/images/pull"),
         Route::post::<calls::LoadImage>("/v1/images/load"),
         route!(POST "/v1/images/prune", "Removes images that were unused for the given time",
-            (unused_ms: u64 = 0, loaded: bool = false) -> ImagesPruned, |_| calls::PruneImages { unused_ms, loaded }),
+            (unused_ms: u64 = 0, loaded: bool = false) -> ImagesPruned, |_| calls::PruneImages { unused_ms, loaded })
+        .for_page(),
         Route::post::<calls::LogInToRegistry>("/v1/registries/{registry}"),
         Route::delete::<calls::LogOutOfRegistry>("/v1/registries/{registry}"),
     ]

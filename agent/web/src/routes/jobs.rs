@@ -142,13 +142,15 @@ pub(super) fn changes() -> Vec<Route> {
             to: Option<u64>,
         ) -> Changed, |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Rollback { to } })
         .with_whatif(),
-        Route::delete::<calls::DeleteJob>("/v1/jobs/{owner}/{name}"),
+        Route::delete::<calls::DeleteJob>("/v1/jobs/{owner}/{name}").for_page(),
         route!(DELETE "/v1/jobs/{owner}/{name}/tasks/{index}/volumes", "Deletes the volumes of a task", (
             /// Deletes only the volume with this name.
             volume: Option<String>,
             /// Deletes only the volumes on the given node.
             on: Option<String>,
-        ) -> VolumesRemoved, |c| calls::RemoveVolumes { job: c.job()?, index: c.path("index")?, name: volume, on, dry_run: false }),
+        ) -> VolumesRemoved, |c| calls::RemoveVolumes { job: c.job()?, index: c.path("index")?, name: volume, on, dry_run: c.dry_run })
+        .dry_run::<VolumesRemoved>()
+        .for_page(),
         Route::post::<calls::StartEmpty>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/start-empty"),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/rename", "Reassigns the volumes of a task to another task", (
             /// The name of the other task's job, which has the same owner.

@@ -15,7 +15,8 @@ pub(super) fn routes() -> Vec<Route> {
         ) -> SecretChanged, |c| {
             let value = if base64 { Secret(value) } else { Secret::encode(value.as_bytes()) };
             calls::SetSecret { secret: c.job()?, value, by_run: false }
-        }),
-        Route::delete::<calls::RemoveSecret>("/v1/secrets/{owner}/{name}"),
+        })
+        .for_page(),
+        Route::delete::<calls::RemoveSecret>("/v1/secrets/{owner}/{name}").for_page(),
     ]
 }

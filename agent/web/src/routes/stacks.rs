@@ -1,11 +1,25 @@
 //! Stacks and their releases.
 
+mod operation;
+
 use api::{
     calls,
-    documents::{List, stack::StackSummary},
+    documents::{
+        List,
+        following::{FollowingChanged, PreviewItem},
+        stack::{StackChanged, StackSummary},
+    },
+    stacks::follow::{Credential, Repository, dropped_previews},
 };
+use ledger::stacks::{Followed, Previews};
+use model::error::Refusal;
+use ring::rand::{SecureRandom, SystemRandom};
 
-use crate::route::{Document, Route, route};
+use self::operation::Operation;
+use crate::{
+    error::{internal, invalid},
+    route::{Document, Route, route},
+};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -13,5 +27,82 @@ pub(super) fn routes() -> Vec<Route> {
             |c| Document(StackSummary::of_jobs(c.ask(calls::ListJobs {}).await?))),
         Route::get::<calls::ShowStack>("/v1/stacks/{owner}/{name}"),
         Route::get::<calls::ListReleases>("/v1/stacks/{owner}/{name}/releases"),
+        Route::get::<calls::DiffRelease>("/v1/stacks/{owner}/{name}/releases/{release}/diff"),
+        route!(POST "/v1/stacks/{owner}/{name}/stop", "Stops each job of a stack after the jobs that need it",
+            () -> StackChanged, |c| Document(Operation::new(c).await?.stop().await?))
+        .for_page(),
+        route!(POST "/v1/stacks/{owner}/{name}/start", "Starts a stack, without repeating its completed steps",
+            () -> StackChanged, |c| Document(Operation::new(c).await?.start().await?))
+        .for_page(),
+        route!(POST "/v1/stacks/{owner}/{name}/restart", "Restarts the active jobs of a stack",
+            () -> StackChanged, |c| Document(Operation::new(c).await?.restart().await?))
+        .for_page(),
+        route!(POST "/v1/stacks/{owner}/{name}/remove", "Stops a stack, waits for its tasks, and removes it", (
+            /// Deletes the stack's volumes and their data too.
+            volumes: bool = false,
+        ) -> StackChanged, |c| Document(Operation::new(c).await?.remove(volumes).await?))
+        .for_page(),
+        route!(POST "/v1/stacks/{owner}/{name}/follow", "Keeps a stack at the head of a git branch", (
+            /// The repository. An http URL may contain `USER:TOKEN@`. For an ssh URL, the response has the deploy key in
+            /// `following.public_key`.
+            url: String,
+            /// Defaults to the repository's default branch.
+            branch: Option<String>,
+            /// How often the repository is checked.
+            every_ms: u64 = 60_000,
+            /// The Compose files in the repository.
+            files: Option<Vec<String>>,
+            /// Tries each commit on a copy of the stack and its data first.
+            rehearse: bool = false,
+            /// Gives each branch that matches this pattern a preview. Needs `domain`.
+            previews: Option<String>,
+            /// Lets the stack serve this domain and the names below it.
+            domain: Option<String>,
+            /// Further rights that the stack's jobs need.
+            grants: Option<Vec<String>>,
+            /// Confirms that the previews which the new settings leave out are deleted with their volumes.
+            delete_previews: bool = false,
+        ) -> FollowingChanged, |c| {
+            let stack = c.job()?;
+            let repository = Repository::new(&url);
+            let previews = previews.map(|pattern| previews_at(pattern, domain.clone())).transpose()?;
+            let files = files.unwrap_or_default();
+            let source = Followed { url: repository.url.clone(), branch, every_ms, files, rehearse, previews };
+            let shown = c.ask(calls::ShowFollowing { stack: stack.clone() }).await?.document;
+            check_deletion(&dropped_previews(&shown, &source), delete_previews)?;
+            let Credential { secret, public_key } = repository.credential(&stack.name, &shown, &random_seed()?)?;
+            let grants = grants.unwrap_or_default();
+            calls::FollowStack { stack, source, domain, grants, credential: secret, public_key }
+        })
+        .for_page(),
+        route!(POST "/v1/stacks/{owner}/{name}/unfollow", "Stops following a branch, and leaves the stack running", (
+            /// Confirms that the stack's previews are deleted with their volumes.
+            delete_previews: bool = false,
+        ) -> FollowingChanged, |c| {
+            let stack = c.job()?;
+            let shown = c.ask(calls::ShowFollowing { stack: stack.clone() }).await?.document;
+            check_deletion(&shown.previews, delete_previews)?;
+            calls::UnfollowStack { stack }
+        })
+        .for_page(),
     ]
+}
+
+fn previews_at(pattern: String, domain: Option<String>) -> Result<Previews, Refusal> {
+    Ok(Previews { pattern, domain: domain.ok_or_else(|| invalid("`previews` needs a `domain`"))? })
+}
+
+fn check_deletion(previews: &[PreviewItem], is_confirmed: bool) -> Result<(), Refusal> {
+    if previews.is_empty() || is_confirmed {
+        return Ok(());
+    }
+    let names: Vec<&str> = previews.iter().map(|preview| preview.stack.as_str()).collect();
+    let message = format!("this would delete these previews and their volumes: {}", names.join(", "));
+    Err(Refusal::conflict(message, "confirm it with `delete_previews`"))
+}
+
+fn random_seed() -> Result<[u8; 32], Refusal> {
+    let mut seed = [0; 32];
+    SystemRandom::new().fill(&mut seed).map_err(|_| internal("cannot get random numbers from the kernel"))?;
+    Ok(seed)
 }

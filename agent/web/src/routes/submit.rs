@@ -82,7 +82,8 @@ pub(super) fn routes() -> Vec<Route> {
             /// Confirms that several tasks may write to the same volume.
             shared_writes: bool = false,
         ) -> Submitted, |c| set(c, patch.into(), read, again, force).await?.confirmed(shared_writes)?)
-        .dry_run::<Diff>(),
+        .dry_run::<Diff>()
+        .for_page(),
         route!(POST "/v1/jobs/{owner}/{name}/limits", "Changes the limits of a job's tasks", (
             cpu: Option<Amount>, memory: Option<Amount>, read: Option<ReadVersion>,
         ) -> Submitted, |c| {

@@ -20,6 +20,7 @@ pub(super) fn routes() -> Vec<Route> {
             troubled: bool = false,
         ) -> FoundJobs, |_| calls::FindJobs { filter: JobFilter { search, band, troubled } }),
         Route::get::<calls::SummarizeJob>("/v1/summary/jobs/{owner}/{name}"),
+        Route::get::<calls::SummarizeStack>("/v1/summary/stacks/{owner}/{name}"),
         Route::get::<calls::SummarizeNode>("/v1/summary/nodes/{node}"),
     ]
 }

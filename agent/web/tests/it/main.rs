@@ -4,5 +4,6 @@
 mod proxy;
 mod requests;
 mod routes;
+mod stacks;
 mod streams;
 mod support;

@@ -9,12 +9,9 @@ use crate::support::{FULL, Site};
 /// Streams of bytes in both directions; and a key must not make or end other keys, or change which authority a node trusts. Only
 /// the machine's service manager announces a shutdown. An invitation needs a command that waits on the new machine.
 /// A copy of a stack needs a command that deploys to it, and a build one that drives it.
-/// The client makes the deploy key for following, and `ShowStack` includes what a stack follows.
+/// Only a follower reports on its branch.
 /// The last four are steps of commands: of `volume rm`, of `volume move`, of `drain`, and of `snapshot save` with a key.
-const WITHOUT_ROUTE: [&str; 29] = [
-    "FollowStack",
-    "UnfollowStack",
-    "ShowFollowing",
+const WITHOUT_ROUTE: [&str; 26] = [
     "ReportFollowing",
     "CopyStack",
     "BeginCopy",

@@ -1,4 +1,5 @@
 use std::{
+    collections::BTreeMap,
     net::SocketAddr,
     sync::{Arc, Mutex},
 };
@@ -27,6 +28,8 @@ pub(crate) const FULL: NewKey = NewKey { for_page: false, read_only: false, ttl_
 #[derive(Default)]
 pub(crate) struct Script {
     pub(crate) requests: Mutex<Vec<Request>>,
+    /// Other responses, by the name of the call.
+    pub(crate) responses: Mutex<BTreeMap<&'static str, Value>>,
     /// Has a receiver for each call that is open.
     pub(crate) open: watch::Sender<()>,
 }
@@ -55,7 +58,10 @@ impl Backend for Script {
             Call::Tasks(TasksCall::ListTasks(calls::ListTasks { job: Some(job) })) if job.name == "large" => {
                 item(json!("x".repeat(33 << 20)))
             }
-            _ => item(json!({"document": job, "refresh_ms": 3_600_000})),
+            call => {
+                let response = self.responses.lock().unwrap().get(call.metadata().name).cloned();
+                item(response.unwrap_or_else(|| json!({"document": job, "refresh_ms": 3_600_000})))
+            }
         };
         self.requests.lock().unwrap().push(request);
         let open = self.open.subscribe();

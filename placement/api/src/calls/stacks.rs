@@ -6,8 +6,10 @@ use crate::{
     access::{Audited, Need, Verb},
     documents::{
         List, Single,
+        diff::Diff,
         stack::{ReleaseItem, StackDetails},
     },
+    observe::stack::StackOverview,
 };
 
 calls! {
@@ -29,6 +31,26 @@ calls! {
     pub struct ListReleases {
         stack: JobName,
     } -> List<ReleaseItem> {
+        route: Read,
+        verb: ShowStack::VERB,
+        action: |call, action| action.on_owned(&call.stack),
+    }
+
+    /// Summarizes a stack for the web page.
+    pub struct SummarizeStack {
+        stack: JobName,
+    } -> StackOverview {
+        route: Read,
+        verb: ShowStack::VERB,
+        action: |call, action| action.on_owned(&call.stack),
+    }
+
+    /// Lists the jobs that differ between a release and the one before it. The values of variables are left out.
+    pub struct DiffRelease {
+        stack: JobName,
+        /// The number of the release.
+        release: u64,
+    } -> Diff {
         route: Read,
         verb: ShowStack::VERB,
         action: |call, action| action.on_owned(&call.stack),

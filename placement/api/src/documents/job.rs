@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use ledger::{Origin, UpdateState};
 use model::{
     error::{ErrorCode, Refusal},
-    ids::{Principal, Uid},
-    job::{Band, Kind, scaling::Hold},
+    ids::{JobKey, Principal, Uid, base_name},
+    job::{Band, Kind, scaling::Hold, stack::STACK_LABEL},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -96,6 +96,13 @@ impl JobSummary {
         }
         // Only the URL of a published port has a second colon.
         self.urls.retain(|url| url.matches(':').count() > 1);
+    }
+
+    /// Whether a command that names the stack applies to this job. Scheduled runs are handled together with their job.
+    pub fn is_member_of(&self, stack: &JobKey) -> bool {
+        self.owner == stack.owner
+            && self.labels.get(STACK_LABEL) == Some(&stack.name)
+            && base_name(&self.name) == self.name
     }
 
     /// Whether the job has succeeded, failed or been stopped.

@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     List, OpenEnum,
+    change::Changed,
     following::FollowingShown,
     job::{JobState, JobSummary},
+    volumes::VolumesRemoved,
 };
 
 /// An item of `covey stack ls`.
@@ -165,4 +167,16 @@ pub struct ReleaseFailure {
     /// The task whose log shows the failure, if a single task is to blame.
     pub index: Option<u32>,
     pub cause: String,
+}
+
+/// The result of stopping, starting, restarting or removing a stack.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct StackChanged {
+    /// One item for each job that the change applied to.
+    pub jobs: Vec<Changed>,
+    /// The volumes that were deleted.
+    pub volumes: Vec<VolumesRemoved>,
+    /// Sentences that name what was left as it is.
+    pub notes: Vec<String>,
 }

@@ -18,6 +18,7 @@ use crate::{
         Coverage, OpenEnum,
         job::{JobSummary, JobUpdate},
         node::Node,
+        stack::StackSummary,
         task::Task,
     },
     observe::problems::ProblemCounts,
@@ -55,6 +56,10 @@ pub struct CellSummary {
     pub job_counts: JobCounts,
     /// Up to 20 jobs, worst first.
     pub jobs: Vec<JobLine>,
+    /// Up to 60 stacks, starting with those that most need attention. `GET /v1/stacks` lists all.
+    pub stacks: Vec<StackSummary>,
+    /// The number of stacks, including those omitted from `stacks`.
+    pub stack_count: u32,
     /// Up to 60 nodes without their volumes, sorted worst first and then by CPU usage.
     pub nodes: Vec<Node>,
     pub map: NodeMap,

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use api::{
     JobName, calls,
-    documents::{job::JobDetails, task::Task},
+    documents::job::JobDetails,
+    stacks::stop::{still_active, why_not_stopped},
 };
-use model::{error::ErrorCode, task::State};
+use model::error::ErrorCode;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -18,7 +19,7 @@ use crate::{
     },
     commands::waiting::{Step, Waiter},
     failure::Failure,
-    output::{counted, current_user},
+    output::current_user,
     session::Session,
 };
 
@@ -105,47 +106,5 @@ pub(super) async fn find_obstacle(
             Ok(still_active(tasks.iter().filter(|task| task.job == target.job.name && task.owner == owner)))
         }
         Err(why) => Err(why),
-    }
-}
-
-fn why_not_stopped(details: &JobDetails, index: Option<u32>) -> Option<String> {
-    let tasks = || details.tasks.iter().filter(move |task| index.is_none_or(|index| task.index == index));
-    let stays_down = |task: &Task| task.stopped || task.state.is(State::Succeeded);
-    let has_ended = details.job.has_ended() || (tasks().next().is_some() && tasks().all(stays_down));
-    if details.coverage.stale {
-        return Some("no placer is available to report its state".to_owned());
-    }
-    still_active(tasks()).or_else(|| (!has_ended).then(|| "it has not been stopped".to_owned()))
-}
-
-fn still_active<'a>(tasks: impl Iterator<Item = &'a Task>) -> Option<String> {
-    let is_down = |state: State| state.is_final() || state == State::Pending;
-    let active = tasks.filter(|task| !task.state.known().copied().is_some_and(is_down)).count();
-    (active > 0).then(|| format!("{} left", counted(active as u32, "task")))
-}
-
-#[cfg(test)]
-mod tests {
-    use api::documents::job::JobState;
-
-    use super::*;
-
-    #[test]
-    fn a_job_is_stopped_only_when_its_containers_have_exited() {
-        let task = Task { state: State::Stopping.into(), ..Task::default() };
-        let mut details = JobDetails { tasks: vec![task], ..JobDetails::default() };
-        details.job.state = JobState::Stopped.into();
-        assert_eq!(why_not_stopped(&details, None).as_deref(), Some("1 task left"));
-        details.tasks.clear();
-        assert_eq!(why_not_stopped(&details, None), None);
-    }
-
-    #[test]
-    fn a_task_that_waits_for_a_node_is_not_stopped() {
-        let task = Task { state: State::Pending.into(), ..Task::default() };
-        let mut details = JobDetails { tasks: vec![task], ..JobDetails::default() };
-        assert!(why_not_stopped(&details, Some(0)).is_some());
-        details.tasks[0].stopped = true;
-        assert_eq!(why_not_stopped(&details, Some(0)), None);
     }
 }

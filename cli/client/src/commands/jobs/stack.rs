@@ -150,10 +150,9 @@ async fn replace_predecessors(
 /// Deletes the secrets that a stack's file has set. This comes before the removal of its jobs, so that the command can be
 /// repeated after a failure.
 pub(super) async fn remove_secrets(stack: &JobName, session: &Session) -> Result<(), Failure> {
-    let owner = stack.owner.as_deref().unwrap_or(current_user());
+    let key = stack.key(current_user());
     let secrets = session.read(calls::ListSecrets {}).await?.items;
-    let prefix = format!("{}.", stack.name);
-    for secret in secrets.iter().filter(|secret| secret.owner == owner && secret.name.starts_with(&prefix)) {
+    for secret in secrets.iter().filter(|secret| secret.is_of(&key)) {
         let name = printable(&secret.name);
         // The cell may have the only copy of a value that did not come from the file.
         if !secret.by_run {

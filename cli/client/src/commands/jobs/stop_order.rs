@@ -1,9 +1,11 @@
 //! Stops the jobs of a stack in reverse dependency order, so that a database outlives the shutdown of its clients.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use api::calls;
-use model::{ids::JobKey, job::document::items};
+use api::{
+    calls,
+    stacks::stop::{Dependent, STAGE_TIMEOUT, stages},
+};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -19,30 +21,9 @@ use crate::{
     session::Session,
 };
 
-/// How long one stage can delay the next. A task on an unreachable node may never be reported as stopped.
-const STAGE_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Jobs and tasks in stages. The containers of one stage exit before the next stage is stopped.
 pub(super) struct StopOrder {
     stages: Vec<Vec<Target>>,
-}
-
-/// A target, and the jobs that should outlive it.
-struct Dependent {
-    target: Target,
-    key: JobKey,
-    needs: Vec<JobKey>,
-}
-
-impl Dependent {
-    fn new(target: Target, document: &Value) -> Dependent {
-        let key = target.job.key(current_user());
-        let listed = items(document, "after").chain(items(document, "depends_on")).filter_map(Value::as_str);
-        let with_condition = document["depends_on"].as_object().into_iter().flat_map(|table| table.keys());
-        let names = listed.chain(with_condition.map(String::as_str));
-        let needs = names.map(|name| JobKey { owner: key.owner.clone(), name: name.to_owned() }).collect();
-        Dependent { target, key, needs }
-    }
 }
 
 impl StopOrder {
@@ -59,7 +40,7 @@ impl StopOrder {
         let mut jobs = Vec::new();
         for target in targets {
             let details = session.read(calls::ShowJob { job: target.job.clone() }).await?;
-            jobs.push(Dependent::new(target.clone(), &details.document));
+            jobs.push(Dependent::new(target.clone(), target.job.key(current_user()), &details.document));
         }
         Ok(StopOrder { stages: stages(jobs) })
     }
@@ -132,50 +113,5 @@ async fn let_exit(targets: &[Target], limit: Duration, session: &Session) {
             say!("note: {} may still be running; stopping the next jobs anyway", printable(&name));
             return;
         }
-    }
-}
-
-/// Each stage has the jobs that no job of the same or a later stage needs. A cycle stops in the last stage.
-fn stages(mut jobs: Vec<Dependent>) -> Vec<Vec<Target>> {
-    let mut stages = Vec::new();
-    while !jobs.is_empty() {
-        let needed: BTreeSet<JobKey> = jobs.iter().flat_map(|job| job.needs.iter().cloned()).collect();
-        let is_cycle = jobs.iter().all(|job| needed.contains(&job.key));
-        let stage = jobs.extract_if(.., |job| is_cycle || !needed.contains(&job.key));
-        stages.push(stage.map(|job| job.target).collect());
-    }
-    stages
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use serde_json::json;
-
-    use super::*;
-
-    fn order(documents: &Value) -> Vec<String> {
-        let documents = documents.as_object().unwrap().iter();
-        let jobs = documents.map(|(name, document)| Dependent::new(name.parse().unwrap(), document));
-        let names = |stage: &Vec<Target>| stage.iter().map(Target::to_string).collect::<Vec<_>>().join(" ");
-        stages(jobs.collect()).iter().map(names).collect()
-    }
-
-    #[test]
-    fn a_job_stops_after_the_jobs_that_need_it() {
-        let jobs = json!({
-            "api": {"depends_on": {"db": "ready"}},
-            "db": {},
-            "mail": {"after": ["elsewhere"]},
-            "web": {"after": ["api", "db"]},
-        });
-        assert_eq!(order(&jobs), ["mail web", "api", "db"]);
-    }
-
-    #[test]
-    fn jobs_that_need_each_other_stop_together() {
-        let jobs = json!({"a": {"depends_on": ["b"]}, "b": {"depends_on": ["a"]}, "c": {"after": ["a"]}});
-        assert_eq!(order(&jobs), ["c", "a b"]);
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use api::{JobName, calls, documents::job::JobSummary, selector::Selector};
-use model::{error::ErrorCode, ids::base_name, job::stack::STACK_LABEL};
+use model::{error::ErrorCode, ids::base_name};
 
 use super::project;
 use crate::{
@@ -205,8 +205,7 @@ impl Listing<'_> {
         let key = stack.key(self.user);
         self.jobs
             .iter()
-            .filter(|job| job.owner == key.owner && job.labels.get(STACK_LABEL) == Some(&key.name))
-            .filter(|job| base_name(&job.name) == job.name)
+            .filter(|job| job.is_member_of(&key))
             .map(|job| self.item(job, Source::Stack(stack.clone())))
             .collect()
     }

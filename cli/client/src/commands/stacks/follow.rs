@@ -3,12 +3,12 @@
 use std::{io, time::Duration};
 
 use api::{
-    JobName, Secret, calls,
+    JobName, calls,
     documents::following::{FollowingChanged, PreviewItem},
+    stacks::follow::{Credential, Repository, dropped_previews},
 };
 use ledger::stacks::{Attempt, FOLLOWER_SUFFIX, Followed, Previews, Tried};
-use model::{error::ErrorCode, preview};
-use ssh_key::{LineEnding, PrivateKey, private::Ed25519Keypair};
+use model::error::ErrorCode;
 
 use super::wait::OUTAGE_TIMEOUT;
 use crate::{
@@ -24,119 +24,58 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The address of a repository.
-#[derive(Debug, PartialEq)]
-struct Repository {
-    /// Contains no credentials.
-    url: String,
-    /// A line in the format of `git credential-store`.
-    login: Option<String>,
+/// The last part of a repository's path, as the name of a stack.
+fn stack_name(url: &str) -> String {
+    let path = url.trim_end_matches('/').trim_end_matches(".git").trim_end_matches('/');
+    compose::job_name("", path.rsplit(['/', ':']).next().unwrap_or(path))
 }
 
-impl Repository {
-    fn new(url: &str) -> Repository {
-        let split = url.split_once("://").filter(|(scheme, _)| scheme.to_lowercase().starts_with("http"));
-        let Some((scheme, (user, place))) =
-            split.and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?)))
-        else {
-            return Repository { url: url.to_owned(), login: None };
-        };
-        // A password may contain a `/`. If a host and a port precede the `/`, the `@` belongs to the path.
-        let is_host = |text: &str| text.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_ok());
-        if user.split_once('/').is_some_and(|(first, _)| is_host(first)) {
-            return Repository { url: url.to_owned(), login: None };
-        }
-        let user = user.replace('@', "%40").replace('/', "%2F").replace('#', "%23").replace('?', "%3F");
-        let separator = if user.contains(':') { "" } else { ":" };
-        let host = place.split('/').next().unwrap_or(place);
-        Repository {
-            url: format!("{scheme}://{place}"),
-            login: Some(format!("{scheme}://{user}{separator}@{host}\n")),
-        }
-    }
-
-    fn uses_ssh(&self) -> bool {
-        self.url.starts_with("ssh://") || !self.url.contains("://")
-    }
-
-    /// The last part of the path, as the name of a stack.
-    fn name(&self) -> String {
-        let path = self.url.trim_end_matches('/').trim_end_matches(".git").trim_end_matches('/');
-        compose::job_name("", path.rsplit(['/', ':']).next().unwrap_or(path))
-    }
-}
-
-/// Both halves of a deploy key, in the formats of OpenSSH.
-struct DeployKey {
-    private: Secret,
-    public: String,
-}
-
-impl DeployKey {
-    fn generate(stack: &str) -> io::Result<DeployKey> {
-        let mut seed = [0; 32];
-        getrandom::fill(&mut seed).map_err(|why| io::Error::other(why.to_string()))?;
-        let key = PrivateKey::from(Ed25519Keypair::from_seed(&seed));
-        let failed = |why: ssh_key::Error| io::Error::other(why.to_string());
-        let private = key.to_openssh(LineEnding::LF).map_err(failed)?;
-        let public = key.public_key().to_openssh().map_err(failed)?;
-        Ok(DeployKey {
-            private: Secret::encode(private.as_bytes()),
-            public: format!("{public} covey-{stack}"),
-        })
-    }
+fn random_seed() -> Result<[u8; 32], Failure> {
+    let mut seed = [0; 32];
+    let filled = getrandom::fill(&mut seed).map_err(|why| io::Error::other(why.to_string()));
+    filled.map_err(Failure::system("create a deploy key"))?;
+    Ok(seed)
 }
 
 pub(super) async fn follow(args: Follow, session: &Session) -> Result<(), Failure> {
     let repository = Repository::new(&args.url);
-    let named = args.stack.unwrap_or_else(|| JobName { owner: None, name: repository.name() });
+    let named = args.stack.unwrap_or_else(|| JobName { owner: None, name: stack_name(&repository.url) });
     let stack = JobName { owner: named.owner.or(args.owner).or_else(remembered_owner), name: named.name };
     check_owner(&stack, &session.read(calls::ShowSource { stack: stack.clone(), release: None }).await?)?;
     let shown = session.read(calls::ShowFollowing { stack: stack.clone() }).await?.document;
-    let before = shown.following.filter(|before| before.source.url == repository.url);
-    let pattern = args.previews.as_ref().filter(|_| before.is_some());
-    let mut dropped = shown.previews;
-    let keeps_preview = |branch: &String| {
-        args.branch.as_ref() != Some(branch) && pattern.is_some_and(|it| preview::matches(it, branch))
-    };
-    dropped.retain(|it| !keeps_preview(&it.branch));
-    confirm_deletion(&dropped, args.yes)?;
-    let old_key = before.and_then(|before| before.public_key);
-    let new_key = (repository.uses_ssh() && old_key.is_none()).then(|| DeployKey::generate(&stack.name));
-    let new_key = new_key.transpose().map_err(Failure::system("create a deploy key"))?;
-    let public_key = new_key.as_ref().map(|key| key.public.clone());
-    let login = repository.login.map(|line| Secret::encode(line.as_bytes()));
-
     let previews =
         args.previews.zip(args.domain.clone()).map(|(pattern, domain)| Previews { pattern, domain });
-    if let Some(Previews { pattern, domain }) = &previews {
-        say!("note: each branch that matches {pattern} gets a preview at BRANCH.{domain}");
-        say!("note: a preview and its volumes are deleted with its branch");
-    }
-    let branch = args.branch.as_deref().unwrap_or("the default branch");
-    let mut text = format!("{stack} follows {branch} of {}", repository.url);
-    if let Some(key) = public_key.as_ref().or(old_key.as_ref()) {
-        text += &format!("\nthe repository needs this read-only deploy key:\n  {}", printable(key));
-    }
     let source = Followed {
-        url: repository.url,
+        url: repository.url.clone(),
         branch: args.branch,
         every_ms: args.every.millis(),
         files: args.file,
         rehearse: args.rehearse,
         previews,
     };
+    confirm_deletion(&dropped_previews(&shown, &source), args.yes)?;
+    let Credential { secret, public_key } = repository.credential(&stack.name, &shown, &random_seed()?)?;
+
+    if let Some(Previews { pattern, domain }) = &source.previews {
+        say!("note: each branch that matches {pattern} gets a preview at BRANCH.{domain}");
+        say!("note: a preview and its volumes are deleted with its branch");
+    }
+    let branch = source.branch.as_deref().unwrap_or("the default branch");
+    let mut text = format!("{stack} follows {branch} of {}", source.url);
     let call = calls::FollowStack {
         stack: stack.clone(),
         source,
         domain: args.domain,
         grants: args.grant,
-        credential: new_key.map(|key| key.private).or(login),
+        credential: secret,
         public_key: public_key.clone(),
     };
     let mut response = session.ask(call).await?;
-    session.out.print_unless_json(&text)?;
     let FollowingChanged { owner, following, .. } = document::read(&response)?;
+    if let Some(key) = following.as_ref().and_then(|following| following.public_key.as_ref()) {
+        text += &format!("\nthe repository needs this read-only deploy key:\n  {}", printable(key));
+    }
+    session.out.print_unless_json(&text)?;
     if following.is_some_and(|following| !following.rights.contains("build")) {
         say!(
             "note: a commit that builds an image will fail, because you or the stack's owner lack the right `build`"
@@ -234,34 +173,12 @@ pub(super) async fn unfollow(stack: JobName, is_confirmed: bool, session: &Sessi
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
-
-    #[test]
-    fn credentials_leave_the_url() {
-        for (user, stored) in [("ann:pw", "ann:pw"), ("token", "token:"), ("ann:a/b@c", "ann:a%2Fb%40c")] {
-            let repository = Repository::new(&format!("https://{user}@host:8443/shop.git"));
-            assert_eq!(repository.url, "https://host:8443/shop.git");
-            assert_eq!(repository.login, Some(format!("https://{stored}@host:8443\n")));
-        }
-        for url in ["https://host/@ann/shop", "https://host:8443/a@b", "ssh://git@host/shop", "git@host:shop"]
-        {
-            assert_eq!(Repository::new(url), Repository { url: url.to_owned(), login: None });
-        }
-    }
 
     #[test]
     fn the_stack_is_named_after_the_repository() {
         for url in ["git@host:My_Shop.git", "https://host/a/my-shop/", "ssh://host/my.shop/.git"] {
-            assert_eq!(Repository::new(url).name(), "my-shop");
+            assert_eq!(stack_name(url), "my-shop");
         }
-    }
-
-    #[test]
-    fn the_halves_of_a_deploy_key_belong_together() {
-        let key = DeployKey::generate("shop").unwrap();
-        let private = PrivateKey::from_openssh(key.private.decode().unwrap()).unwrap();
-        assert_eq!(key.public, private.public_key().to_openssh().unwrap() + " covey-shop");
     }
 }

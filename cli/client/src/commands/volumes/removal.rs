@@ -7,11 +7,11 @@ use api::{
     JobName, calls,
     documents::{
         List,
-        node::NodeState,
         volumes::{Volumes, VolumesRemoved},
     },
+    stacks::remove::all_volumes,
 };
-use model::{error::ErrorCode, ids::base_name, job::builder::CACHE_VOLUME};
+use model::{error::ErrorCode, ids::base_name};
 use serde_json::json;
 
 use crate::{
@@ -56,7 +56,7 @@ pub(crate) async fn prune(owner: Option<String>, yes: bool, session: &Session) -
         if item.unused.is_empty() {
             continue;
         }
-        if is_out_of_reach(&item, item.unused == item.volumes.names) {
+        if item.is_out_of_reach(item.unused == item.volumes.names) {
             say!("{}", output::volumes_out_of_reach(&item));
             continue;
         }
@@ -74,27 +74,12 @@ pub(crate) async fn prune(owner: Option<String>, yes: bool, session: &Session) -
     session.out.print_either(&json!({"items": removed}), &text)
 }
 
-/// Deleting all volumes of a mirror needs none of its nodes.
-fn is_out_of_reach(item: &Volumes, deletes_all: bool) -> bool {
-    let needs_node = !deletes_all || item.mirror.is_none();
-    needs_node && !item.state.is(NodeState::Alive) && !item.outside_cell
-}
-
 /// Lists all volumes in the cell.
 ///
 /// # Errors
 /// Fails if the request fails, or if no placer responds, because the list may then be incomplete.
 async fn list(session: &Session) -> Result<Vec<Volumes>, Failure> {
-    let list: List<Volumes> = session.read(calls::ListVolumes {}).await?;
-    if list.coverage.stale {
-        let message = "no placer answers, so it is not known which volumes are in use";
-        return Err(Failure::new(
-            ErrorCode::NoQuorum,
-            message,
-            Some("`covey cell doctor` shows what is wrong"),
-        ));
-    }
-    Ok(list.items)
+    Ok(all_volumes(session.read(calls::ListVolumes {}).await?)?)
 }
 
 /// Volumes whose deletion the user has confirmed.
@@ -128,12 +113,10 @@ impl Removal {
                 || stacks.iter().any(|stack| is_owner(stack) && item.stack.as_ref() == Some(&stack.name))
         };
         let mut selected: Vec<Volumes> = list(session).await?.into_iter().filter(is_selected).collect();
-        // A build cache on an absent node must not keep the stack's data from being deleted.
-        let is_cache = |item: &Volumes| item.volumes.names.iter().eq([CACHE_VOLUME]);
-        for item in selected.extract_if(.., |item| is_cache(item) && is_out_of_reach(item, true)) {
+        for item in selected.extract_if(.., |item| item.is_absent_cache()) {
             say!("{}", output::volumes_out_of_reach(&item));
         }
-        if let Some(item) = selected.iter().find(|item| is_out_of_reach(item, true)) {
+        if let Some(item) = selected.iter().find(|item| item.is_out_of_reach(true)) {
             let hint = "repeat the command when the node is back, or without --volumes";
             return Err(Failure::new(ErrorCode::Unreachable, output::volumes_out_of_reach(item), Some(hint)));
         }
@@ -152,18 +135,8 @@ impl Removal {
     /// Deletes exactly the volumes that were listed.
     pub(crate) async fn carry_out(self, session: &Session) -> Result<Vec<VolumesRemoved>, Failure> {
         let mut removed = Vec::new();
-        for (position, Volumes { volumes, node, outside_cell, mirror, .. }) in
-            self.items.into_iter().enumerate()
-        {
-            let job = JobName { owner: Some(volumes.owner), name: volumes.job };
-            let names = match mirror.is_some() && !self.partial.contains(&position) {
-                true => vec![None],
-                false => volumes.names.into_iter().map(Some).collect(),
-            };
-            for name in names {
-                let on = (!outside_cell && mirror.is_none()).then(|| node.clone());
-                let call =
-                    calls::RemoveVolumes { job: job.clone(), index: volumes.index, name, on, dry_run: false };
+        for (position, item) in self.items.into_iter().enumerate() {
+            for call in item.removals(!self.partial.contains(&position)) {
                 removed.push(session.read(call).await?);
             }
         }

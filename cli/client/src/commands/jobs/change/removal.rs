@@ -3,9 +3,10 @@
 use api::{
     JobName, calls,
     documents::{change::Changed, job::JobSummary},
+    stacks,
 };
 use ledger::stacks::{FOLLOWER_SUFFIX, follower_of};
-use model::{error::ErrorCode, ids::base_name, job::stack::STACK_LABEL, preview::REMOVAL_HINT};
+use model::{ids::base_name, job::stack::STACK_LABEL};
 
 use super::{Outcomes, about_volumes};
 use crate::{
@@ -100,17 +101,10 @@ pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
     outcomes.finish(Goal::Gone, if has_waited { WaitOptions::default() } else { args.wait }).await
 }
 
-/// The next commit would bring a followed stack back.
 async fn check_not_followed(stack: &JobName, session: &Session) -> Result<(), Failure> {
     let shown = session.try_read(calls::ShowFollowing { stack: stack.clone() }).await;
-    let Some(shown) = shown.filter(|shown| shown.document.following.is_some()) else { return Ok(()) };
-    if shown.document.preview_of.is_some() {
-        let message = format!("{stack} is the preview of a branch");
-        return Err(Failure::new(ErrorCode::Conflict, message, Some(REMOVAL_HINT)));
-    }
-    let message = format!("{stack} follows a git branch, so the next commit would deploy it again");
-    let hint = format!("first run `covey stack unfollow {stack}`");
-    Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)))
+    let Some(shown) = shown else { return Ok(()) };
+    Ok(stacks::remove::check_not_followed(stack, &shown.document)?)
 }
 
 fn is_stopped_first(item: &Item, args: &Rm) -> bool {

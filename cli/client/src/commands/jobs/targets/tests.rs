@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+use model::job::stack::STACK_LABEL;
+
 use super::*;
 
 fn job(owner: &str, name: &str, stack: &str) -> JobSummary {
