@@ -99,6 +99,25 @@ pub(crate) fn job_in_copy(job: &str, original: &str, services: &[ServiceName]) -
     Some(service.job.clone())
 }
 
+/// The conversion ends at the first required variable that has no value. This names the others too, so that they can all
+/// be set at once. The overview of a followed stack reads the names from this text.
+fn with_other_variables(
+    mut errors: Vec<compose::Message>,
+    input: &Input,
+    disk: &Recorder<'_>,
+) -> Vec<compose::Message> {
+    let Some(first) = errors.first_mut().filter(|error| error.text.contains(" is required")) else {
+        return errors;
+    };
+    for (name, missing) in compose::missing_variables(input, disk).unwrap_or_default() {
+        let sentence = format!("the variable {name} is required");
+        if missing.is_required && !first.text.starts_with(&sentence) {
+            first.text += &format!("; {sentence} too");
+        }
+    }
+    errors
+}
+
 async fn read_stored(stack: &JobName, session: &Session) -> Result<(StackSource, Variables), Failure> {
     let source = session.read(calls::ShowSource { stack: stack.clone(), release: None }).await?;
     let call = calls::ListVariables { stack: stack.clone(), release: None, show_env: true };
@@ -201,7 +220,8 @@ impl<'a> Converter<'a> {
             kept: &self.kept,
             recording: RefCell::default(),
         };
-        let stack = compose::convert(&self.input, &recorder, facts).map_err(failure)?;
+        let stack = compose::convert(&self.input, &recorder, facts)
+            .map_err(|errors| failure(with_other_variables(errors, &self.input, &recorder)))?;
         let Recording { mut source, files: mut variables, from_cell } = recorder.recording.into_inner();
         source.project.clone_from(&stack.project);
         source.profiles.clone_from(&self.input.profiles);
