@@ -16,6 +16,7 @@ pub mod keys;
 pub mod monitoring;
 pub mod name;
 pub mod network;
+pub mod one_off;
 pub mod quantity;
 pub mod scaling;
 pub mod selector;

@@ -14,7 +14,10 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::JobKey,
     image::Pinned,
-    job::{document::MAX_JOB_TASKS, stack::STACK_LABEL},
+    job::{
+        document::{MAX_JOB_TASKS, StoredJob},
+        stack::STACK_LABEL,
+    },
 };
 use serde_json::json;
 
@@ -132,35 +135,32 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
     notes.extend(mirror_notes(cx, &owner, &completed).await);
     notes.extend(defaults::add_bands(&cx.ledger(), &cx.stamp.principal, &owner, &mut completed));
     notes.extend(defaults::quota_notes(&cx.ledger(), &owner, &completed));
-    let submission =
-        |RunJob { read, origin, .. }: &RunJob, document: &JobDocument| -> Result<Submission, Refusal> {
-            let job = document.job()?;
-            check_count(job.count)?;
-            let expect = read.map_or(Expect::Absent, as_read);
-            let document = document.json().clone();
-            let key = JobKey { owner: owner.clone(), name: job.name.clone() };
-            let ledger = cx.ledger();
-            // A volume shell runs the image of its task, even if the tag has moved since.
-            let opened = job
-                .task
-                .container
-                .shell
-                .as_ref()
-                .map(|shell| JobKey { owner: owner.clone(), name: shell.job.clone() });
-            let images = match ledger.jobs.get(opened.as_ref().unwrap_or(&key)) {
-                Some(record) if call.keep_images && opened.is_some() => digests_of(&job, &record.images),
-                Some(record) if call.keep_images => record.images.clone(),
-                _ => digests_of(&job, &images),
-            };
-            let images = seal::with_earlier_digests(images, &ledger, &key, call.release.as_deref());
-            let origin = match ledger.jobs.get(&key) {
-                // The ledger does not run a job again that has an origin.
-                Some(record) if rerun && call.keep_origin && record.is_finished() => None,
-                Some(record) if call.keep_origin => record.origin().cloned(),
-                _ => origin.clone(),
-            };
-            Ok(Submission { job: key, document, images, expect, origin })
+    let submission = |RunJob { read, origin, .. }: &RunJob,
+                      document: &JobDocument|
+     -> Result<Submission, Refusal> {
+        let job = document.job()?;
+        check_count(job.count)?;
+        let expect = read.map_or(Expect::Absent, as_read);
+        let document = document.json().clone();
+        let key = JobKey { owner: owner.clone(), name: job.name.clone() };
+        let ledger = cx.ledger();
+        // A volume shell or a one-off job runs the image of its service, even if the tag has moved since.
+        let of_shell = job.task.container.shell.as_ref().map(|shell| shell.job.as_str());
+        let opened = of_shell.or(StoredJob::new(&document).one_off_source()).map(|name| key.sibling(name));
+        let images = match ledger.jobs.get(opened.as_ref().unwrap_or(&key)) {
+            Some(record) if call.keep_images && opened.is_some() => digests_of(&job, &record.images),
+            Some(record) if call.keep_images => record.images.clone(),
+            _ => digests_of(&job, &images),
         };
+        let images = seal::with_earlier_digests(images, &ledger, &key, call.release.as_deref());
+        let origin = match ledger.jobs.get(&key) {
+            // The ledger does not run a job again that has an origin.
+            Some(record) if rerun && call.keep_origin && record.is_finished() => None,
+            Some(record) if call.keep_origin => record.origin().cloned(),
+            _ => origin.clone(),
+        };
+        Ok(Submission { job: key, document, images, expect, origin })
+    };
     let documents = completed.iter().collect::<Vec<_>>();
     let jobs = jobs
         .iter()

@@ -15,7 +15,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::index::Age;
-use crate::{CurrentDocument, JobRecord, Ledger};
+use crate::{CurrentDocument, JobRecord, Ledger, level::LEVEL_2_1};
 
 /// How often the ages of all ended jobs are checked.
 pub(crate) const SHRINK_INTERVAL_MS: u64 = 3_600_000;
@@ -130,6 +130,13 @@ impl Ledger {
         }
         let first_summary = index.ended.iter().nth(MAX_COMPLETE_JOBS).map(|(age, ())| age);
         for (age @ (Reverse((changed_ms, _)), _), bytes) in &index.complete {
+            let is_recent = self.old_until_ms().is_none_or(|old_ms| *changed_ms > old_ms);
+            // Whoever started a one-off job of another job has not removed it, and nothing needs its result.
+            let has_source = |record: &Arc<JobRecord>| record.stored().one_off_source().is_some();
+            if !is_recent && self.level >= LEVEL_2_1 && self.jobs.get(&key(age)).is_some_and(has_source) {
+                self.jobs.remove(&key(age));
+                continue;
+            }
             if index.startable.contains_key(age) {
                 continue;
             }
@@ -137,7 +144,6 @@ impl Ledger {
                 self.jobs.remove(&key(age));
                 continue;
             }
-            let is_recent = self.old_until_ms().is_none_or(|old_ms| *changed_ms > old_ms);
             match room.checked_sub(*bytes) {
                 Some(left) if is_recent && first_summary.is_none_or(|first| age < first) => room = left,
                 _ => self.job_mut(&key(age)).into_iter().for_each(JobRecord::shrink),

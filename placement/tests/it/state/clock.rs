@@ -133,3 +133,20 @@ fn ended_jobs_and_tokens_expire_only_when_the_cell_has_run_long_enough() {
     assert_eq!(ledger.tokens.keys().collect::<Vec<_>>(), [&"b".repeat(64)]);
     assert_eq!(ledger.due_clock_step(NOW + YEAR + 1, until_ms + 1), None);
 }
+
+#[test]
+fn a_forgotten_one_off_job_of_another_job_is_deleted_when_it_expires() {
+    let mut ledger = upgraded();
+    for (name, labels) in [("forgotten", json!({"one-off-of": "web"})), ("other", json!({}))] {
+        done(
+            &mut ledger,
+            NOW,
+            run("root", name, json!({"kind": "batch", "one_off": true, "labels": labels})),
+        );
+        done(&mut ledger, NOW, Command::Stop { job: job("root", name), index: None });
+    }
+    assert!(ledger.jobs.contains_key(&job("root", "forgotten")));
+    done(&mut ledger, NOW + RETENTION_MS, Command::Clock(ClockStep::Expire { until_ms: NOW }));
+    assert!(!ledger.jobs.contains_key(&job("root", "forgotten")));
+    assert!(ledger.jobs.contains_key(&job("root", "other")));
+}

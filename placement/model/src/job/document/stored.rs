@@ -40,6 +40,11 @@ impl<'a> StoredJob<'a> {
         self.0["one_off"] == true
     }
 
+    /// The job whose images a one-off job runs, if it names one.
+    pub fn one_off_source(self) -> Option<&'a str> {
+        self.0["labels"][crate::job::one_off::SOURCE_LABEL].as_str().filter(|_| self.is_one_off())
+    }
+
     /// Whether the job builds the images of its stack.
     pub fn is_builder(self) -> bool {
         self.0["builder"] == true

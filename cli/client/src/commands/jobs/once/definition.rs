@@ -5,15 +5,13 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use model::job::one_off::{escape, name_part, random_name};
 use serde_json::{Value, json};
 
 use crate::{
     args::{Run, jobs::run::image::Mount},
     failure::Failure,
 };
-
-/// Maximum length of the image's or volume's name in the name of the job.
-const MAX_NAME_PART: usize = 40;
 
 /// What the document depends on, apart from the arguments.
 #[derive(Default)]
@@ -29,24 +27,6 @@ pub(super) fn fixed_name(args: &Run) -> Option<String> {
     let volumes = args.image.volume.iter().filter(|mount| mount.is_named());
     let volume = volumes.map(|mount| name_part(&mount.source)).min();
     args.image.name.clone().or(volume.map(|volume| format!("run-{volume}")))
-}
-
-/// The name of a job for an image: `run-alpine-0a1b2c3d`.
-pub(super) fn random_name(image: &str, number: u32) -> String {
-    format!("{}{number:08x}", name_prefix(image))
-}
-
-/// How the names of [`random_name`] begin.
-pub(super) fn name_prefix(image: &str) -> String {
-    let last = image.rsplit('/').next().unwrap_or(image);
-    let name = last.split([':', '@']).next().unwrap_or(last);
-    format!("run-{}-", name_part(name))
-}
-
-fn name_part(text: &str) -> String {
-    let part: String =
-        text.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').take(MAX_NAME_PART).collect();
-    part.trim_matches('-').to_ascii_lowercase()
 }
 
 pub(super) fn document(args: &Run, image: &str, around: &Surroundings) -> Result<Value, Failure> {
@@ -100,11 +80,6 @@ pub(super) fn task(args: &Run, image: &str, around: &Surroundings) -> Result<Val
         task["volumes"] = Value::Array(volumes.collect::<Result<_, _>>()?);
     }
     Ok(task)
-}
-
-/// Escapes `$`, so that variables reach the program instead of being expanded by covey.
-fn escape(text: &str) -> String {
-    text.replace('$', "$$")
 }
 
 fn volume(mount: &Mount, is_service: bool, around: &Surroundings) -> Result<Value, Failure> {
@@ -165,7 +140,7 @@ mod tests {
         let name = |image| random_name(image, 0xa1b2);
         assert_eq!(name("alpine:3"), "run-alpine-0000a1b2");
         assert_eq!(name("ghcr.io/ann/My_Tool.x@sha256:0f"), "run-mytoolx-0000a1b2");
-        assert_eq!(name(&"a".repeat(500)).len(), 4 + MAX_NAME_PART + 9);
+        assert_eq!(name(&"a".repeat(500)).len(), 4 + model::job::one_off::MAX_NAME_PART + 9);
     }
 
     #[test]

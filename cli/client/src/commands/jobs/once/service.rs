@@ -10,10 +10,14 @@ use api::{
     documents::job::{JobDetails, JobState},
 };
 use compose::ServiceName;
-use model::{error::ErrorCode, job::Job, util::text::nearest};
+use model::{
+    error::ErrorCode,
+    job::{Job, one_off::name_prefix},
+    util::text::nearest,
+};
 use serde_json::Value;
 
-use super::{check_name_is_free, definition::name_prefix, run_and_remove, surroundings};
+use super::{check_name_is_free, run_and_remove, surroundings};
 use crate::{
     args::{
         Run,

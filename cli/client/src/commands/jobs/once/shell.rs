@@ -18,16 +18,13 @@ use model::{
         Job,
         container::{Shell, Source},
         document::merge,
+        one_off::{JOB_KEYS, SERVING_KEYS, borrow_volumes, random_name, remove_keys},
     },
     task::State,
 };
 use serde_json::{Value, json};
 
-use super::{
-    create, definition, remove_or_warn,
-    service::plan::{JOB_KEYS, SERVING_KEYS, borrow_volumes, remove_keys},
-    until_running,
-};
+use super::{create, remove_or_warn, until_running};
 use crate::{
     args::{jobs::targets::Targets, values::names::TaskName},
     commands::{
@@ -162,7 +159,7 @@ impl Opened {
         let volume_index = self.volume_index(session).await?;
         let shell = Shell { job: self.job.name.clone(), index: self.task.index, volume_index };
         let random = u32::from_be_bytes(random_bits()?[..4].try_into().unwrap_or_default());
-        let name = definition::random_name(&format!("shell-{}", self.job.name), random);
+        let name = random_name(&format!("shell-{}", self.job.name), random);
         let mut document = document(&self.details.document, &self.job, &shell);
         document["name"] = json!(name);
         document["band"] = json!(self.details.job.band);

@@ -4,66 +4,24 @@ use std::collections::BTreeSet;
 
 use model::job::{
     Job,
-    container::{Container, Source},
+    container::Source,
     document::merge,
+    one_off::{self, DEPENDENCY_KEYS, random_name, remove_keys},
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::super::definition::{self, Surroundings};
 use crate::{args::Run, failure::Failure, jobfile::JobFile};
 
-/// The keys that a one-off job takes from its service. All others concern traffic, replicas or updates.
-pub(in crate::commands::jobs::once) const JOB_KEYS: [&str; 13] = [
-    "stack",
-    "cell",
-    "band",
-    "priority",
-    "networks",
-    "internal",
-    "identity",
-    "require",
-    "prefer",
-    "tolerate",
-    "copy_of",
-    "copy_allow",
-    "task",
-];
-const DEPENDENCY_KEYS: [&str; 2] = ["depends_on", "after"];
-/// The keys of `[task]` that apply only to the service's own program.
-pub(in crate::commands::jobs::once) const SERVING_KEYS: [&str; 11] = [
-    "ports",
-    "ready",
-    "health",
-    "image_check",
-    "metrics",
-    "signal",
-    "class",
-    "provides",
-    "restart",
-    "tty",
-    "stdin_open",
-];
-
 /// Returns the document of the one-off job.
 pub(super) fn document(service: &JobFile, args: &Run, around: &Surroundings) -> Result<Value, Failure> {
-    let random_name = || definition::random_name(&service.job.name, around.random);
-    let name = args.image.name.clone().unwrap_or_else(random_name);
-    let mut job = json!({"name": name, "kind": "batch", "retries": 0, "one_off": true});
-    let dependency_keys = DEPENDENCY_KEYS.iter().filter(|_| !args.image.no_deps);
-    for &key in JOB_KEYS.iter().chain(dependency_keys) {
-        if let Some(value) = service.document.get(key) {
-            job[key] = value.clone();
-        }
+    let name = args.image.name.clone().unwrap_or_else(|| random_name(&service.job.name, around.random));
+    let mut job = one_off::document(&service.document, &service.job, &name);
+    if args.image.no_deps {
+        remove_keys(&mut job, &DEPENDENCY_KEYS);
     }
 
     let task = &mut job["task"];
-    remove_keys(task, &SERVING_KEYS);
-    // In `covey run db psql -h db`, the name must resolve to the service.
-    if let Some(hosts) = task.get_mut("hosts").and_then(Value::as_object_mut) {
-        hosts.retain(|_, address| *address != "self");
-    }
-    borrow_volumes(task, &service.job.name, &service.job.task.container);
-
     let mut options = definition::task(args, &service.job.task.image, around)?;
     if options.get("command").is_some() {
         remove_keys(task, &["args"]);
@@ -75,29 +33,6 @@ pub(super) fn document(service: &JobFile, args: &Run, around: &Surroundings) -> 
     }
     merge(task, options);
     Ok(job)
-}
-
-pub(in crate::commands::jobs::once) fn remove_keys(table: &mut Value, keys: &[&str]) {
-    if let Some(table) = table.as_object_mut() {
-        table.retain(|key, _| !keys.contains(&key.as_str()));
-    }
-}
-
-/// Makes the task mount the volumes of a service's `container`. Volumes that it creates then belong to the service.
-pub(in crate::commands::jobs::once) fn borrow_volumes(
-    task: &mut Value,
-    service: &str,
-    container: &Container,
-) {
-    if container.kept_volumes().next().is_none() {
-        return;
-    }
-    task["volumes_of"] = json!(container.volumes_of.as_deref().unwrap_or(service));
-    // Only the job that owns a disk image may describe it.
-    let keys: &[&str] = if container.mirror_bytes().is_some() { &["copies", "size"] } else { &["copies"] };
-    for volume in task.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten() {
-        remove_keys(volume, keys);
-    }
 }
 
 /// Returns a path in the container at which the job can change data that outlives its task.
@@ -133,6 +68,7 @@ pub(super) fn dependencies<'a>(one_off: &Job, service: &Job, files: &'a [JobFile
 mod tests {
     #![allow(clippy::unwrap_used)]
     use clap::Parser;
+    use serde_json::json;
 
     use super::*;
 
