@@ -84,6 +84,10 @@ impl Unpacking<'_> {
     /// Choose the destination by the first entry.
     fn choose(&self, top: Option<&OsString>, is_directory: bool) -> Result<Place, Error> {
         let path = match self.to {
+            Destination::Directory(path) if !path.exists() => {
+                let missing = io::Error::from_raw_os_error(os::NOT_FOUND);
+                return Err(Error::io("write to the directory", path)(missing));
+            }
             Destination::Directory(path) if !path.is_dir() => return Err(Error::NotADirectory(path.clone())),
             Destination::Directory(path) => return Ok(Place { top: None, at: path.clone(), finally: None }),
             Destination::Place(path) => path,
