@@ -92,6 +92,14 @@ def streams():
     assert any(event["data"]["items"][0]["labels"].get("rack") == "r1" for _, event in stream)
 
 
+def commands():
+    # it/http.rs tests the WebSocket.
+    call("GET", TASK + "/terminal", status=400)
+    job = call("POST", JOB + "/run", {"command": ["/hello", "--help"]})["job"]
+    call("POST", JOB + "/stop", name=job)
+    call("DELETE", JOB, name=job)
+
+
 def kinds():
     nightly = HUGE | {"name": "nightly", "kind": "batch", "schedule": "0 0 29 2 *", "labels": {"team": "shop"}}
     system = HUGE | {"name": "system", "kind": "system"}
@@ -262,6 +270,9 @@ def backups():
         assert json.loads("".join(part["text"] for _, part in events("/store/snapshot", "")))["ledger"]["jobs"]
         assert call("GET", TASK + "/backups")["items"] == []
         call("POST", TASK + "/backups/files", {"backup": "0" * 64, "path": ""}, status=404)
+        call("GET", TASK + "/backups/{backup}/download", query={"path": "data/a"}, backup="a" * 64, status=404)
+        call("POST", TASK + "/backups/{backup}/restore-file", {"path": "data/a"}, backup="a" * 64, status=404)
+        assert call("POST", TASK + "/volumes/check-restore", {"replace": True})["node"] is None
         call("POST", TASK + "/volumes/start-empty", status=404)
         call("POST", TASK + "/volumes/rename", {"to_job": "none"}, status=404)
         call("POST", TASK + "/volumes/backup", status=404)
@@ -316,7 +327,7 @@ def generated():
 
 
 SCHEMA.validate()
-for step in [submit, users, streams, kinds, backups, editor, stacks, reads, dry_runs, changes, refusals, generated]:
+for step in [submit, users, streams, commands, kinds, backups, editor, stacks, reads, dry_runs, changes, refusals, generated]:
     step()
 call("DELETE", "/session")
 assert not unused, f"add requests for these: {unused}"

@@ -10,10 +10,14 @@ use std::{
 
 use api::{Reply, Request};
 use model::error::{ErrorCode, Refusal};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    sync::mpsc,
+};
 
 use crate::{
     frame::{self, FrameError},
+    parts::{self, Part, Parts},
     tls::ClientCredentials,
     transport::{self, JoinError, OnRenewal, Renewals},
 };
@@ -117,6 +121,24 @@ pub async fn send_to(
 pub type StreamHalves = (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send + Unpin>);
 
 impl ReplyStream {
+    /// The replies on a connection whose request has been sent in another way.
+    pub fn new(
+        incoming: impl AsyncRead + Send + Sync + Unpin + 'static,
+        outgoing: impl AsyncWrite + Send + Sync + Unpin + 'static,
+    ) -> ReplyStream {
+        ReplyStream { outgoing: Box::new(outgoing), incoming: Box::new(incoming) }
+    }
+
+    /// Waits for the item that precedes a stream of parts, and returns a channel for each direction. Dropping the receiver
+    /// ends the connection.
+    pub async fn into_channels(mut self) -> Result<(mpsc::Sender<Part>, mpsc::Receiver<Part>), ClientError> {
+        while !matches!(self.next().await?.ok_or(ClientError::Closed)?, Reply::Item(_)) {}
+        let (input, queued) = mpsc::channel(1);
+        let (received, output) = mpsc::channel(1);
+        tokio::spawn(exchange_parts(self.into_halves(), queued, received));
+        Ok((input, output))
+    }
+
     /// The rest of the stream, and its write half. Dropping the write half ends the connection.
     pub fn into_halves(self) -> StreamHalves {
         (self.incoming, self.outgoing)
@@ -130,5 +152,33 @@ impl ReplyStream {
             Some(reply) => Ok(Some(reply)),
             None => Err(ClientError::Closed),
         }
+    }
+}
+
+/// Sends the `queued` parts and passes on the node's, until the stream ends or nobody wants them.
+async fn exchange_parts(
+    (from, mut to): StreamHalves,
+    mut queued: mpsc::Receiver<Part>,
+    received: mpsc::Sender<Part>,
+) {
+    let send = async {
+        while let Some(part) = queued.recv().await {
+            // A node that stops reading sends the reason in its own parts.
+            let _ = parts::write(&mut to, &part).await;
+        }
+        std::future::pending::<()>().await;
+    };
+    let receive = async {
+        let mut parts = Parts::new(from);
+        while let Ok(Some(part)) = parts.next().await {
+            if received.send(part).await.is_err() {
+                break;
+            }
+        }
+    };
+    tokio::select! {
+        () = send => {}
+        () = receive => {}
+        () = received.closed() => {}
     }
 }

@@ -5,94 +5,60 @@
 //! JSON with named fields. Unknown kinds are ignored. The stream itself limits the output. Input is limited by
 //! acknowledgements (`INPUT_WINDOW_BYTES`), so that a signal never waits behind unread input.
 
-use model::error::Refusal;
-use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::frame::FrameError;
 
-pub use api::TerminalSize;
-
-/// Maximum length of a part.
-pub const MAX_PART_BYTES: usize = 64 << 10;
-/// Maximum amount of input that may be in flight without a `Taken` acknowledgement.
-pub const INPUT_WINDOW_BYTES: usize = 1 << 20;
+pub use api::{INPUT_WINDOW_BYTES, MAX_PART_BYTES, Part, TerminalSize};
 
 const HEADER_BYTES: usize = 5;
 
-/// One message on a stream that is attached to a task.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Part {
-    /// Client → node: input.
-    In(Vec<u8>),
-    /// End of the input.
-    InEnd,
-    /// The client's terminal was resized.
-    Resize(TerminalSize),
-    /// Send this signal to the command's process group.
-    Signal(u8),
-    /// Node → client: output.
-    Out(Vec<u8>),
-    /// The command's stderr.
-    Err(Vec<u8>),
-    /// End of the output. Input may continue.
-    OutEnd,
-    /// Acknowledges this number of bytes of input.
-    Taken(u32),
-    /// The call has ended. `Exec`: `{code, signal}`, one of them null; a copy: `{files, bytes, skipped}`.
-    End(Value),
-    /// The call failed.
-    Failed(Refusal),
+/// Encodes a part.
+///
+/// # Errors
+/// Fails if the payload is longer than `MAX_PART_BYTES`.
+pub fn encode(part: &Part) -> Result<Vec<u8>, FrameError> {
+    let (kind, bytes) = match part {
+        Part::In(bytes) => (1, bytes.clone()),
+        Part::InEnd => (2, Vec::new()),
+        Part::Resize(size) => (3, serde_json::to_vec(size).map_err(FrameError::Malformed)?),
+        Part::Signal(number) => (4, vec![*number]),
+        Part::Out(bytes) => (16, bytes.clone()),
+        Part::Err(bytes) => (17, bytes.clone()),
+        Part::OutEnd => (18, Vec::new()),
+        Part::Taken(bytes) => (19, bytes.to_be_bytes().to_vec()),
+        Part::End(document) => (20, serde_json::to_vec(document).map_err(FrameError::Malformed)?),
+        Part::Failed(refusal) => (21, serde_json::to_vec(refusal).map_err(FrameError::Malformed)?),
+    };
+    if bytes.len() > MAX_PART_BYTES {
+        return Err(FrameError::TooLong(bytes.len()));
+    }
+    Ok([&[kind][..], &(bytes.len() as u32).to_be_bytes(), &bytes].concat())
 }
 
-impl Part {
-    /// Encodes the part.
-    ///
-    /// # Errors
-    /// Fails if the payload is longer than `MAX_PART_BYTES`.
-    pub fn encode(&self) -> Result<Vec<u8>, FrameError> {
-        let (kind, bytes) = match self {
-            Part::In(bytes) => (1, bytes.clone()),
-            Part::InEnd => (2, Vec::new()),
-            Part::Resize(size) => (3, serde_json::to_vec(size).map_err(FrameError::Malformed)?),
-            Part::Signal(number) => (4, vec![*number]),
-            Part::Out(bytes) => (16, bytes.clone()),
-            Part::Err(bytes) => (17, bytes.clone()),
-            Part::OutEnd => (18, Vec::new()),
-            Part::Taken(bytes) => (19, bytes.to_be_bytes().to_vec()),
-            Part::End(document) => (20, serde_json::to_vec(document).map_err(FrameError::Malformed)?),
-            Part::Failed(refusal) => (21, serde_json::to_vec(refusal).map_err(FrameError::Malformed)?),
-        };
-        if bytes.len() > MAX_PART_BYTES {
-            return Err(FrameError::TooLong(bytes.len()));
-        }
-        Ok([&[kind][..], &(bytes.len() as u32).to_be_bytes(), &bytes].concat())
-    }
-
-    /// Decodes a payload, or returns `None` if its kind is unknown.
-    fn decode(kind: u8, bytes: &[u8]) -> Result<Option<Part>, FrameError> {
-        use serde::de::Error as _;
-        let garbled = FrameError::Malformed;
-        let odd = || garbled(serde_json::Error::custom("a part has the wrong length for its kind"));
-        Ok(Some(match kind {
-            1 => Part::In(bytes.to_vec()),
-            2 => Part::InEnd,
-            3 => Part::Resize(serde_json::from_slice(bytes).map_err(garbled)?),
-            4 => Part::Signal(*bytes.first().ok_or_else(odd)?),
-            16 => Part::Out(bytes.to_vec()),
-            17 => Part::Err(bytes.to_vec()),
-            18 => Part::OutEnd,
-            19 => Part::Taken(u32::from_be_bytes(bytes.try_into().map_err(|_| odd())?)),
-            20 => Part::End(serde_json::from_slice(bytes).map_err(garbled)?),
-            21 => Part::Failed(serde_json::from_slice(bytes).map_err(garbled)?),
-            _ => return Ok(None),
-        }))
-    }
+/// Decodes a payload, or returns `None` if its kind is unknown.
+fn decode(kind: u8, bytes: &[u8]) -> Result<Option<Part>, FrameError> {
+    use serde::de::Error as _;
+    let garbled = FrameError::Malformed;
+    let odd = || garbled(serde_json::Error::custom("a part has the wrong length for its kind"));
+    Ok(Some(match kind {
+        1 => Part::In(bytes.to_vec()),
+        2 => Part::InEnd,
+        3 => Part::Resize(serde_json::from_slice(bytes).map_err(garbled)?),
+        4 => Part::Signal(*bytes.first().ok_or_else(odd)?),
+        16 => Part::Out(bytes.to_vec()),
+        17 => Part::Err(bytes.to_vec()),
+        18 => Part::OutEnd,
+        19 => Part::Taken(u32::from_be_bytes(bytes.try_into().map_err(|_| odd())?)),
+        20 => Part::End(serde_json::from_slice(bytes).map_err(garbled)?),
+        21 => Part::Failed(serde_json::from_slice(bytes).map_err(garbled)?),
+        _ => return Ok(None),
+    }))
 }
 
 /// Writes one part and flushes.
 pub async fn write(to: &mut (impl AsyncWrite + Unpin + ?Sized), part: &Part) -> Result<(), FrameError> {
-    let bytes = part.encode()?;
+    let bytes = encode(part)?;
     to.write_all(&bytes).await.map_err(FrameError::Broken)?;
     to.flush().await.map_err(FrameError::Broken)
 }
@@ -120,7 +86,7 @@ impl<R: AsyncRead + Unpin> Parts<R> {
                 if self.held.len() < HEADER_BYTES + length {
                     break;
                 }
-                let part = Part::decode(self.held[0], &self.held[HEADER_BYTES..HEADER_BYTES + length]);
+                let part = decode(self.held[0], &self.held[HEADER_BYTES..HEADER_BYTES + length]);
                 self.held.drain(..HEADER_BYTES + length);
                 if let Some(part) = part? {
                     return Ok(Some(part));

@@ -61,7 +61,7 @@ pub(crate) async fn document(context: &Context) -> Result<Value, Refusal> {
         }
         Plan::Call(call) => Ok(redacted(context, context.document(*call).await?)),
         Plan::OneJob(call, only) => only(context.document(*call).await?).map_err(Refusal::failed),
-        Plan::Multiplex(_) => Err(invalid("this route is a stream")),
+        Plan::Multiplex(_) | Plan::Download(_) | Plan::Terminal(_) => Err(invalid("this route is a stream")),
     }
 }
 

@@ -18,15 +18,18 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use crate::{
     error::internal,
     keys::{Caller, Key, Keys, random},
+    opened::{Channels, Opened},
 };
 
 /// The prefix of request ids from the web page, so that events can show where a change came from.
 pub const PAGE_ID_PREFIX: &str = "page:";
-/// The maximum number of concurrent calls per login. Further calls wait. Together with `MAX_FOLLOWED`, this
+/// The maximum number of concurrent calls per login. Further calls wait. Together with the next two limits, this
 /// stays below the 64 connections that a node allows per user.
 const MAX_CALLS: usize = 12;
 /// The maximum number of log and event streams that one login may follow.
 const MAX_FOLLOWED: usize = 40;
+/// The maximum number of terminals and file transfers per login. Restoring a file counts twice.
+const MAX_OPENED: usize = 10;
 /// The memory limit per login for large request bodies and unsent responses.
 pub(crate) const MAX_BUFFERED_BYTES: usize = 64 << 20;
 /// Smaller buffers are not counted, because the connection limit already bounds them.
@@ -37,6 +40,9 @@ pub trait Backend: Send + Sync {
     /// Returns the replies to a request, ending with `End` or `Error`. Dropping the stream cancels the
     /// request.
     fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply>;
+
+    /// Starts a call whose only item is followed by parts, and waits for that item.
+    fn open(&self, caller: &Caller, request: Request) -> BoxFuture<'static, Result<Channels, Refusal>>;
 
     /// Returns who presents this text, if it is a valid API token. Only agents know the tokens.
     fn api_token(&self, _text: &str) -> Option<TokenCaller> {
@@ -63,6 +69,7 @@ pub(crate) struct Account {
     backend: Arc<dyn Backend>,
     calls: Arc<Semaphore>,
     followed: Arc<Semaphore>,
+    opened: Arc<Semaphore>,
     memory: Arc<Semaphore>,
     /// Lets the login parse one text of the editor at a time.
     pub(crate) parser: Arc<Semaphore>,
@@ -75,7 +82,8 @@ impl Account {
         let [calls, followed, memory] =
             [MAX_CALLS, MAX_FOLLOWED, MAX_BUFFERED_BYTES].map(|most| Arc::new(Semaphore::new(most)));
         let parser = Arc::new(Semaphore::new(1));
-        Account { caller, backend, calls, followed, memory, parser, polled: Mutex::default() }
+        let opened = Arc::new(Semaphore::new(MAX_OPENED));
+        Account { caller, backend, calls, followed, opened, memory, parser, polled: Mutex::default() }
     }
 
     /// Makes the account share a memory budget with other accounts.
@@ -130,15 +138,17 @@ impl Client {
         self.key.as_ref().is_some_and(|(_, key)| key.options.for_page)
     }
 
-    /// Starts a call. A random request id is generated if `id` is `None`.
-    pub(crate) async fn send(
-        &self,
-        call: Call,
-        id: Option<String>,
-        follow: bool,
-    ) -> Result<Replies, Refusal> {
-        let Account { caller, backend, calls, followed, .. } = &*self.account;
-        let verb = call.action(caller.user.owner()).verb;
+    /// Waits until the key expires or is revoked.
+    pub(crate) async fn ended(&self) -> Refusal {
+        match &self.key {
+            Some((secret, _)) => self.keys.ended(secret).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Returns the request for a call, if this client may make it.
+    fn request(&self, call: Call, id: Option<String>) -> Result<Request, Refusal> {
+        let verb = call.action(self.account.caller.user.owner()).verb;
         if self.is_read_only() && verb.audited() != Audited::IfDenied {
             let message = format!("this key is read-only, and `{}` changes something", verb.command());
             return Err(Refusal::denied(message, "run `covey ui` without --read-only"));
@@ -147,6 +157,20 @@ impl Client {
             let message = "only a request on the node itself may make images of its files";
             return Err(Refusal::denied(message, "use the agent's socket"));
         }
+        let prefix = if self.is_page() { PAGE_ID_PREFIX } else { "" };
+        let id = RequestId(format!("{prefix}{}", id.map_or_else(random, Ok)?));
+        Ok(Request { protocol: PROTOCOL.into(), principal: None, id, call })
+    }
+
+    /// Starts a call. A random request id is generated if `id` is `None`.
+    pub(crate) async fn send(
+        &self,
+        call: Call,
+        id: Option<String>,
+        follow: bool,
+    ) -> Result<Replies, Refusal> {
+        let Account { caller, backend, calls, followed, .. } = &*self.account;
+        let request = self.request(call, id)?;
         let turn = match follow {
             true => followed.clone().try_acquire_owned().ok(),
             false => calls.clone().acquire_owned().await.ok(),
@@ -154,10 +178,17 @@ impl Client {
         let _turn = turn.ok_or_else(|| {
             busy(format!("you are already following {MAX_FOLLOWED} streams here, the maximum"))
         })?;
-        let prefix = if self.is_page() { PAGE_ID_PREFIX } else { "" };
-        let id = RequestId(format!("{prefix}{}", id.map_or_else(random, Ok)?));
-        let stream = backend.call(caller, Request { protocol: PROTOCOL.into(), principal: None, id, call });
-        Ok(Replies { stream, _turn })
+        Ok(Replies { stream: backend.call(caller, request), _turn })
+    }
+
+    /// Starts a call that streams parts.
+    pub(crate) async fn open(&self, call: Call) -> Result<Opened, Refusal> {
+        let Account { caller, backend, opened, .. } = &*self.account;
+        let request = self.request(call, None)?;
+        let turn = opened.clone().try_acquire_owned().map_err(|_| {
+            busy(format!("you already have {MAX_OPENED} terminals and file transfers here, the maximum"))
+        })?;
+        Ok(Opened::new(backend.open(caller, request).await?, turn))
     }
 }
 

@@ -29,6 +29,7 @@ use rustls::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpListener,
+    sync::watch,
     task::{AbortHandle, yield_now},
     time::{Sleep, sleep, timeout},
 };
@@ -109,6 +110,12 @@ pub(crate) async fn accept(listener: TcpListener, tls: Option<Tls>, router: Rout
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
+/// Keeps [`serve`] from returning, so that an upgraded connection still counts against the limits of its listener.
+#[derive(Clone)]
+pub(crate) struct StillOpen {
+    _receiver: watch::Receiver<()>,
+}
+
 /// Serves the requests on one connection, adding `seat` to each request's extensions.
 pub(crate) async fn serve(stream: Box<dyn Io>, router: Router, seat: impl Clone + Send + Sync + 'static) {
     let mut http = http1::Builder::new();
@@ -117,12 +124,15 @@ pub(crate) async fn serve(stream: Box<dyn Io>, router: Router, seat: impl Clone 
     // budget.
     http.writev(true);
     let router = TowerToHyperService::new(router);
+    let upgraded = watch::Sender::new(());
     let with_seat = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(seat.clone());
+        request.extensions_mut().insert(StillOpen { _receiver: upgraded.subscribe() });
         router.call(request)
     });
     // After an error nothing can be sent to the client.
-    let _ = http.serve_connection(TokioIo::new(stream), with_seat).await;
+    let _ = http.serve_connection(TokioIo::new(stream), with_seat).with_upgrades().await;
+    upgraded.closed().await;
 }
 
 pub(crate) fn with_write_timeout(stream: Box<dyn Io>) -> Box<dyn Io> {

@@ -12,12 +12,14 @@ mod answer;
 mod backend;
 mod connection;
 mod cursor;
+mod download;
 mod error;
 mod guard;
 mod input;
 mod keys;
 mod metrics;
 mod openapi;
+mod opened;
 mod page;
 mod proxy;
 mod route;
@@ -25,12 +27,14 @@ mod routes;
 mod server;
 mod stream;
 mod task;
+mod terminal;
 
 pub use self::{
     backend::{Backend, PAGE_ID_PREFIX, TokenCaller},
     connection::Tls,
     guard::PageDomain,
     keys::{Caller, Keys, StoredKeys},
+    opened::Channels,
     proxy::ProxyServer,
     routes::editor::parser::parse_in_thread,
     server::Server,

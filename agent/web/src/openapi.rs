@@ -4,6 +4,7 @@ mod portable;
 
 use std::sync::LazyLock;
 
+use api::TerminalSize;
 use axum::http::Method;
 use model::{ids::RequestId, job::Band};
 use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
@@ -11,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     error::{Error, STATUSES},
-    route::{Parameter, Route, placeholder},
+    route::{Format, Parameter, Route, placeholder},
     routes::ROUTES,
 };
 
@@ -128,7 +129,18 @@ fn responses(route: &Route, answers: &mut SchemaGenerator) -> Value {
         // OpenAPI 3.1 has no keyword for the items of a stream.
         content["text/event-stream"] = json!({"x-data-schema": to_portable(data(answers))});
     }
+    if route.format == Format::File {
+        content = json!({"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}});
+    }
     let mut responses = json!({"200": {"description": "Success", "content": content}});
+    if route.format == Format::Terminal {
+        // OpenAPI 3.1 has no keyword for the messages of a WebSocket either.
+        responses = json!({"101": {
+            "description": "A WebSocket. Binary messages are the terminal's bytes, and text messages are JSON.",
+            "x-server-message": content["application/json"]["schema"],
+            "x-client-message": answers.subschema_for::<TerminalSize>(),
+        }});
+    }
     for (status, _) in STATUSES {
         responses[status.as_str()] = json!({"$ref": format!("#/components/responses/{}", status.as_str())});
     }

@@ -75,6 +75,17 @@ impl Parameter {
     }
 }
 
+/// What a route responds with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// A document, or events.
+    Json,
+    /// The bytes of a `Plan::Download`.
+    File,
+    /// A WebSocket for a `Plan::Terminal`.
+    Terminal,
+}
+
 pub(crate) struct Route {
     pub(crate) method: Method,
     pub(crate) path: &'static str,
@@ -85,6 +96,7 @@ pub(crate) struct Route {
     pub(crate) answers: Vec<SchemaOf>,
     /// The schema of the data in the route's events.
     pub(crate) events: Option<SchemaOf>,
+    pub(crate) format: Format,
     pub(crate) is_for_page: bool,
     /// Whether the page's keys may use `show_env`.
     shows_env_to_page: bool,
@@ -113,6 +125,7 @@ impl Route {
             body,
             answers,
             events: None,
+            format: Format::Json,
             is_for_page,
             shows_env_to_page: false,
             takes_code: false,
@@ -194,6 +207,11 @@ impl Route {
             "With `follow`: continues after the event with this id, as the header Last-Event-ID does.";
         self.query.push(Parameter::new::<Option<String>>("after", about, None));
         self.flag("follow", "Responds with server-sent events.")
+    }
+
+    /// Makes the route respond with something other than JSON.
+    pub(crate) fn with_format(self, format: Format) -> Route {
+        Route { format, ..self }
     }
 
     /// Makes the route always respond with events.
@@ -384,6 +402,8 @@ pub(crate) enum Plan {
     Document(Value),
     /// Multiplexes the given GET paths onto one stream.
     Multiplex(Vec<String>),
+    Download(Box<calls::FetchBackup>),
+    Terminal(Box<calls::Exec>),
 }
 
 impl Plan {

@@ -2,10 +2,12 @@
 
 mod access;
 mod alerts;
+mod attach;
 mod backups;
 mod cell;
 pub(crate) mod editor;
 mod jobs;
+mod one_off;
 mod secrets;
 mod session;
 mod sources;
@@ -25,6 +27,8 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         session::routes,
         jobs::reads,
         jobs::changes,
+        attach::routes,
+        one_off::routes,
         stacks::routes,
         submit::routes,
         editor::routes,

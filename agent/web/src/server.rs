@@ -32,15 +32,17 @@ use crate::{
     answer,
     backend::{Account, Backend, Client},
     connection::{self, READ_TIMEOUT, Tls},
+    download,
     error::{Error, invalid, misuse},
     guard::{self, Place, bearer, header},
     input::Input,
     keys::{Caller, Key, Keys, hash, unauthenticated},
     metrics, openapi, page,
-    route::Route,
+    route::{Format, Route},
     routes::ROUTES,
     stream,
     task::TaskClient,
+    terminal,
 };
 
 /// The size limit for the body of a request that has no key.
@@ -139,7 +141,10 @@ async fn guarded(State(shared): State<Arc<Shared>>, request: Request, next: Next
 }
 
 async fn handle(shared: Arc<Shared>, route: &'static Route, request: Request) -> Result<Response, Error> {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
+    if route.format == Format::Terminal {
+        terminal::adopt_key(&mut head.headers);
+    }
     let (client, body, _memory) = if route.takes_code {
         let body = Input::from_body(&read(&head.headers, body, MAX_CODE_BYTES).await?)?;
         (shared.client(Some(shared.keys.exchange(&body.get::<String>("code", None)?)?)), body, None)
@@ -155,6 +160,11 @@ async fn handle(shared: Arc<Shared>, route: &'static Route, request: Request) ->
     let id = header(&head.headers, "idempotency-key").map(|key| request_id(key, &head.method, target, &body));
     let mut context = route.context(client, target, body)?;
     context.id = id.transpose()?;
+    match route.format {
+        Format::Terminal => return Ok(terminal::respond(context, head).await?),
+        Format::File => return Ok(download::respond(context).await?),
+        Format::Json => {}
+    }
     if context.follow {
         context.after = header(&head.headers, "last-event-id").map(String::from).or(context.after);
         return Ok(stream::respond(context).await?);

@@ -1,7 +1,7 @@
 //! Server-sent events, either for one route or for several multiplexed over one connection. Nothing runs
 //! without a reader, and a slow reader delays only its own stream.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use axum::{
     body::{Body, Bytes},
@@ -67,12 +67,7 @@ pub(crate) async fn respond(context: Context) -> Result<Response, Refusal> {
         let event = timeout(HEARTBEAT_INTERVAL, received.recv()).await.unwrap_or(Some(":\n\n".into()))?;
         Some((Ok::<Bytes, Infallible>(event), (received, tasks)))
     });
-    let body = body.take_until(async move {
-        match &client.key {
-            Some((secret, _)) => client.keys.ended(secret).await,
-            None => pending().await,
-        }
-    });
+    let body = body.take_until(async move { client.ended().await });
     Ok(([(CONTENT_TYPE, "text/event-stream")], Body::from_stream(body)).into_response())
 }
 

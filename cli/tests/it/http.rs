@@ -2,8 +2,9 @@
 
 use std::{
     env, fs,
-    io::{BufRead, BufReader},
-    os::unix::{fs::PermissionsExt, process::CommandExt},
+    io::{BufRead, BufReader, Read, Write},
+    net::TcpStream,
+    os::unix::{fs::PermissionsExt, net::UnixStream, process::CommandExt},
     path::PathBuf,
     process::{Child, Command, Stdio},
 };
@@ -12,6 +13,7 @@ use api::http::Link;
 use ledger::level::LEVEL;
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use tokio_tungstenite::tungstenite::{self, Message, client::IntoClientRequest};
 
 use crate::{
     access::{self, User, done},
@@ -207,4 +209,53 @@ fn covey_ui_with_a_login_continues_a_stream_through_another_node() {
     assert!(is_sent("step=before", &nodes[0]));
     nodes.remove(2).end(Signal::SIGKILL);
     assert!(is_sent("step=after", &nodes[0]));
+}
+
+/// Types a line into a shell in `db/0`, and returns all messages until the socket closes.
+fn type_into_shell(stream: impl Read + Write, key: &str, line: &'static str) -> String {
+    let url = "ws://localhost/v1/jobs/-/db/tasks/0/terminal?rows=30&command=/busybox&command=sh";
+    let mut request = url.into_client_request().unwrap();
+    let protocols = format!("covey.terminal, covey.key.{key}");
+    request.headers_mut().insert("sec-websocket-protocol", protocols.parse().unwrap());
+    let Ok((mut socket, _)) = tungstenite::client(request, stream) else { panic!("the handshake failed") };
+    socket.send(Message::binary(line)).unwrap();
+    let mut all = String::new();
+    while let Ok(message) = socket.read() {
+        all.push_str(&String::from_utf8_lossy(&message.into_data()));
+    }
+    all
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_terminal_a_one_off_command_and_the_files_of_a_backup_reach_a_real_task() {
+    let node = support::node::Node::start("cpu=2,memory=1GiB");
+    let task =
+        "image = 'file:///bin/busybox'\nsettle = '0s'\ngrace = '0s'\ncommand = ['/busybox', 'sleep', '9999']";
+    node.run_job(&format!("name = 'db'\n[task]\n{task}\nvolumes = [{{ name = 'data', path = '/srv' }}]"));
+    let ui = Ui::start(support::command(node.dir.path(), &UI));
+    let key = ui.1.key.as_deref().unwrap();
+    let line = "/busybox stty size; echo old > /srv/note; exit 7\n";
+    let through_ui = TcpStream::connect(ui.1.url.trim_start_matches("http://")).unwrap();
+    let through_agent = UnixStream::connect(node.dir.path().join("agent.sock")).unwrap();
+    for said in [type_into_shell(through_ui, key, line), type_into_shell(through_agent, key, line)] {
+        assert!(said.contains("30 80") && said.contains(r#""code":7"#), "{said}");
+    }
+
+    let send = |path: &str, more: &[&str]| {
+        let url = format!("{}/v1/{path}", ui.1.url);
+        curl().args(["--oauth2-bearer", key, &url]).args(more).output().unwrap()
+    };
+    let post = |path: &str, body: &str| support::json(&send(path, &["--json", body]));
+    let store = tempfile::tempdir().unwrap();
+    post("store", &serde_json::json!({"url": store.path(), "password": "correct horse"}).to_string());
+    let saved = post("jobs/-/db/tasks/0/volumes/backup", "{}");
+    let backup = format!("jobs/-/db/tasks/0/backups/{}", saved["backup"]["id"].as_str().unwrap());
+    let note = || fs::read_to_string(node.dir.path().join("data/volumes/root/db/0/data/note")).unwrap();
+    let started = post("jobs/-/db/run", r#"{"command": ["/busybox", "sh", "-c", "echo new > /srv/note"]}"#);
+    assert!(started["job"].is_string(), "{started}");
+    access::until("the command has written the file", || note() == "new\n");
+    assert_eq!(send(&format!("{backup}/download?path=data/note"), &[]).stdout, b"old\n");
+    assert_eq!(post(&format!("{backup}/restore-file"), r#"{"path": "data/note"}"#)["files"], 1);
+    assert_eq!(note(), "old\n");
 }

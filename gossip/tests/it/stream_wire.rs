@@ -29,7 +29,7 @@ fn parts() -> Vec<Part> {
 fn the_encoding_is_as_it_was() {
     let mut now = String::new();
     for part in parts() {
-        let hex: String = part.encode().unwrap().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex: String = parts::encode(&part).unwrap().iter().map(|byte| format!("{byte:02x}")).collect();
         writeln!(now, "{hex}").unwrap();
     }
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/stream.hex");
@@ -58,7 +58,7 @@ async fn parts_come_back_whole_and_unknown_ones_are_passed_over() {
     }
     let long = [&[1_u8][..], &(MAX_PART_BYTES as u32 + 1).to_be_bytes()].concat();
     assert!(matches!(Parts::new(long.as_slice()).next().await, Err(FrameError::TooLong(_))));
-    assert!(matches!(Part::Out(vec![0; MAX_PART_BYTES + 1]).encode(), Err(FrameError::TooLong(_))));
+    assert!(matches!(parts::encode(&Part::Out(vec![0; MAX_PART_BYTES + 1])), Err(FrameError::TooLong(_))));
     for garbled in [&[4_u8, 0, 0, 0, 0][..], &[19, 0, 0, 0, 1, 7], &[20, 0, 0, 0, 1, b'{']] {
         assert!(matches!(Parts::new(garbled).next().await, Err(FrameError::Malformed(_))), "{garbled:?}");
     }

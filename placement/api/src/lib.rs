@@ -31,7 +31,7 @@ pub mod stacks;
 pub mod upgrades;
 
 pub use self::{
-    attach::TerminalSize,
+    attach::{INPUT_WINDOW_BYTES, MAX_PART_BYTES, Part, TerminalSize},
     bounds::{MAX_JSON_BYTES, MAX_PARSED_BYTES, TooLong, parsed_bytes},
     calls::Call,
     client::Request,

@@ -9,15 +9,19 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use gossip::{frame, token::Token};
+use gossip::{
+    client::{ClientError, ReplyStream},
+    frame,
+    token::Token,
+};
 use model::error::{ErrorCode, Refusal};
 use nix::sys::socket::{MsgFlags, recv};
 use serde_json::json;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, Interest, duplex, split},
+    io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Interest, duplex, split},
     net::UnixStream,
 };
-use web::{Backend, Caller, MetricsPage, TokenCaller};
+use web::{Backend, Caller, Channels, MetricsPage, TokenCaller};
 
 use super::strangers::MAX_REFUSED_BYTES;
 use crate::{
@@ -32,23 +36,42 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 pub(crate) struct Agent(pub(crate) Arc<Server>);
 
-impl Backend for Agent {
-    fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply> {
-        let encoded = match frame::encode(&request) {
-            Ok(encoded) => Cursor::new(encoded),
-            Err(why) => return stream::iter([Reply::Error(invalid(why))]).boxed(),
-        };
+impl Agent {
+    /// Starts to serve a request, and returns the client's end of its connection.
+    fn connect(&self, caller: &Caller, request: Request) -> Result<DuplexStream, Refusal> {
+        let encoded = Cursor::new(frame::encode(&request).map_err(invalid)?);
         let server = self.0.clone();
-        let (replies, ours) = duplex(BUFFER_BYTES);
+        let (theirs, ours) = duplex(BUFFER_BYTES);
         let from = caller.clone();
         let (read, write) = split(ours);
         tokio::spawn(async move {
             serve_call(Some(request.call), &mut encoded.chain(read), Out::new(write), from, &server).await
         });
+        Ok(theirs)
+    }
+}
+
+impl Backend for Agent {
+    fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply> {
+        let replies = match self.connect(caller, request) {
+            Ok(replies) => replies,
+            Err(refusal) => return stream::iter([Reply::Error(refusal)]).boxed(),
+        };
         stream::unfold(replies, |mut replies| async {
             Some((frame::read(&mut replies).await.ok()??, replies))
         })
         .boxed()
+    }
+
+    fn open(&self, caller: &Caller, request: Request) -> BoxFuture<'static, Result<Channels, Refusal>> {
+        let connection = self.connect(caller, request);
+        Box::pin(async move {
+            let (read, write) = split(connection?);
+            ReplyStream::new(read, write).into_channels().await.map_err(|why| match why {
+                ClientError::Refused(refusal) => refusal,
+                other => Refusal::failed(other),
+            })
+        })
     }
 
     fn api_token(&self, text: &str) -> Option<TokenCaller> {

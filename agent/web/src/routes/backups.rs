@@ -21,9 +21,14 @@ use crate::{
 pub(super) fn volumes() -> Vec<Route> {
     vec![
         Route::get::<calls::ListBackups>("/v1/jobs/{owner}/{name}/tasks/{index}/backups"),
-        Route::post::<calls::ListBackupFiles>("/v1/jobs/{owner}/{name}/tasks/{index}/backups/files"),
-        Route::post::<calls::BackUpVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/backup"),
-        Route::post::<calls::RestoreVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/restore"),
+        Route::post::<calls::ListBackupFiles>("/v1/jobs/{owner}/{name}/tasks/{index}/backups/files")
+            .for_page(),
+        Route::post::<calls::BackUpVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/backup")
+            .for_page(),
+        Route::post::<calls::RestoreVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/restore")
+            .for_page(),
+        Route::post::<calls::CheckRestore>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/check-restore")
+            .for_page(),
         Route::post::<calls::MoveVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/move"),
         Route::get::<calls::ShowMirror>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/mirror"),
         Route::post::<calls::VerifyVolumes>("/v1/jobs/{owner}/{name}/tasks/{index}/volumes/verify"),

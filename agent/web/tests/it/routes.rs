@@ -11,17 +11,13 @@ use crate::support::{FULL, Site};
 /// A copy of a stack needs a command that deploys to it, and a build one that drives it.
 /// Only a follower reports on its branch.
 /// The last four are steps of commands: of `volume rm`, of `volume move`, of `drain`, and of `snapshot save` with a key.
-const WITHOUT_ROUTE: [&str; 26] = [
+const WITHOUT_ROUTE: &[&str] = &[
     "ReportFollowing",
     "CopyStack",
     "BeginCopy",
     "RenewCopy",
     "RemoveCopy",
-    "Exec",
-    "CopyIn",
     "CopyOut",
-    "FetchBackup",
-    "CheckRestore",
     "PortForward",
     "UploadBinary",
     "UploadImage",
@@ -91,6 +87,8 @@ async fn every_call_has_a_route() {
             site.send(&format!("{head}&dry_run"), &body.to_string()).await;
         }
     }
+    crate::attach::terminal(&site).await;
+    crate::attach::restore(&site, "data/file").await;
     let sent: Vec<&str> =
         site.script.requests.lock().unwrap().iter().map(|request| request.call.metadata().name).collect();
     for calls::Metadata { name, .. } in calls::all() {

@@ -11,16 +11,17 @@ use api::{
 };
 use futures_util::{
     StreamExt,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
-use model::ids::Principal;
+use model::{error::Refusal, ids::Principal};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
-    sync::watch,
+    sync::{mpsc, watch},
 };
-use web::{Backend, Caller, Keys, Server};
+use web::{Backend, Caller, Channels, Keys, Server};
 
 pub(crate) const FULL: NewKey = NewKey { for_page: false, read_only: false, ttl_ms: 3_600_000 };
 
@@ -58,6 +59,7 @@ impl Backend for Script {
             Call::Tasks(TasksCall::ListTasks(calls::ListTasks { job: Some(job) })) if job.name == "large" => {
                 item(json!("x".repeat(33 << 20)))
             }
+            Call::Jobs(calls::JobsCall::ShowJob(call)) if call.job.name == "db" => item(crate::attach::db()),
             call => {
                 let response = self.responses.lock().unwrap().get(call.metadata().name).cloned();
                 item(response.unwrap_or_else(|| json!({"document": job, "refresh_ms": 3_600_000})))
@@ -66,6 +68,19 @@ impl Backend for Script {
         self.requests.lock().unwrap().push(request);
         let open = self.open.subscribe();
         replies.inspect(move |_| drop(open.borrow())).boxed()
+    }
+
+    fn open(&self, _: &Caller, request: Request) -> BoxFuture<'static, Result<Channels, Refusal>> {
+        let (input, from_client) = mpsc::channel(1);
+        let (to_client, output) = mpsc::channel(1);
+        let node = crate::attach::node(request.call.clone(), from_client, to_client);
+        self.requests.lock().unwrap().push(request);
+        let open = self.open.subscribe();
+        tokio::spawn(async move {
+            node.await;
+            drop(open);
+        });
+        Box::pin(std::future::ready(Ok((input, output))))
     }
 }
 

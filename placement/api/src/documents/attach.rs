@@ -1,6 +1,7 @@
 //! First and last documents of `covey exec`, `cp` and `port-forward`.
 
 use model::ids::Generation;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Sent when the command of `covey exec` has started.
@@ -15,7 +16,7 @@ pub struct ExecStarted {
 }
 
 /// Sent when the command of `covey exec` has exited.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ExecEnded {
     pub code: Option<i32>,
@@ -44,7 +45,7 @@ pub struct CopyStarted {
 }
 
 /// Sent when `covey task cp` has finished.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Copied {
     /// The number of files and links, not counting directories.

@@ -20,11 +20,11 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use gossip::client::{ClientError, ReplyStream};
-use model::ids::Principal;
+use model::{error::Refusal, ids::Principal};
 use qrcodegen::{QrCode, QrCodeEcc};
 use serde_json::json;
 use tokio::sync::mpsc;
-use web::{Backend, Caller, Keys, Server};
+use web::{Backend, Caller, Channels, Keys, Server};
 
 use crate::{
     args::Ui,
@@ -151,6 +151,15 @@ impl Backend for Cell {
                 Some((reply, (endpoint, request, open)))
             });
         replies.boxed()
+    }
+
+    fn open(&self, _: &Caller, request: Request) -> BoxFuture<'static, Result<Channels, Refusal>> {
+        let endpoint = self.0.clone();
+        Box::pin(async move {
+            let refusal = |why: SendError| Failure::from_send_error(&endpoint, why).refusal();
+            let replies = endpoint.send(&request).await.map_err(refusal)?;
+            replies.into_channels().await.map_err(|why| refusal(why.into()))
+        })
     }
 }
 
