@@ -76,7 +76,12 @@ def users():
     call("POST", "/users/{user}/grants", {"give": ["read.jobs"]})
     call("POST", "/quotas/{owner}/{band}", {"limits": {"cpu_milli": 100}}, owner="ann")
     call("POST", "/bounds/{owner}", {"jobs": 5}, owner="ann")
-    call("POST", "/tokens", {})
+    assert call("POST", "/tokens", {})["command"].startswith("covey join ")
+    code = call("POST", "/users", {"name": "eve", "read_only": True})["code"]
+    # `covey ui` accepts no links, and root has no browsers.
+    call("POST", "/sign-in", {"code": code}, status=401)
+    call("POST", "/sign-in/links", status=409)
+    call("DELETE", "/browsers/{id}", id="none", status=404)
 
 
 def streams():

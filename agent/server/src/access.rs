@@ -4,6 +4,7 @@
 mod audit_log;
 pub(crate) mod node_limits;
 mod quota;
+mod sign_in;
 mod tokens;
 
 use agent_member::{audit::Audit, cell::Cell, journal::of_cell};
@@ -147,7 +148,7 @@ pub(crate) fn end_keys(https: &Option<Site>, client: &Caller) -> Result<KeysEnde
 
 // `covey user` and `covey user grant`.
 
-/// The principals that have logged in, with their rights.
+/// The users and admins, with their rights.
 pub(crate) fn list_users(ledger: &Ledger) -> Vec<User> {
     let user = |(name, record): (&Principal, &PrincipalRecord)| User {
         name: name.0.clone(),
@@ -159,8 +160,15 @@ pub(crate) fn list_users(ledger: &Ledger) -> Vec<User> {
 
 fn rights(record: &PrincipalRecord) -> Rights {
     let created = clock::rfc3339(record.created_ms);
-    let logins = record.logins.iter().map(|login| audit::short_hash(&login.key)).collect();
-    Rights { role: record.role.into(), grants: record.grants.clone(), created, logins }
+    let current = record.logins.iter().filter(|login| !login.has_expired(clock::now().wall_ms));
+    let logins = current.map(|login| audit::short_hash(&login.key)).collect();
+    Rights {
+        role: record.role.into(),
+        grants: record.grants.clone(),
+        read_only: record.read_only,
+        created,
+        logins,
+    }
 }
 
 impl ChangeHandler for calls::Grant {

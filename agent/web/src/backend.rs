@@ -1,6 +1,6 @@
 //! Sends calls to the agent, enforcing each key's permissions and each login's resource limits.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
 use api::{
     Call, PROTOCOL, Reply, Request,
@@ -10,7 +10,7 @@ use axum::body::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
 use model::{
     error::{ErrorCode, Refusal},
-    ids::RequestId,
+    ids::{Principal, RequestId},
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -23,6 +23,12 @@ use crate::{
 
 /// The prefix of request ids from the web page, so that events can show where a change came from.
 pub const PAGE_ID_PREFIX: &str = "page:";
+/// Distinguishes the keys of browsers, which are in the ledger, from the keys of one server.
+pub(crate) const BROWSER_KEY_PREFIX: &str = "browser.";
+/// How long after its sign-in the page may admit a node or an admin.
+const RECENT_SIGN_IN_MS: u64 = 10 * 60_000;
+/// How often an open stream checks that its browser is still signed in.
+const BROWSER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent calls per login. Further calls wait. Together with the next two limits, this
 /// stays below the 64 connections that a node allows per user.
 const MAX_CALLS: usize = 12;
@@ -49,12 +55,37 @@ pub trait Backend: Send + Sync {
         None
     }
 
+    /// Returns whom the link with this code signs in. Only agents know the links.
+    fn user_of_link(&self, _code: &str) -> BoxFuture<'static, Result<Principal, Refusal>> {
+        Box::pin(std::future::ready(Err(only_on_agents())))
+    }
+
+    /// Returns the browser that has this key. Only agents know the browsers.
+    fn browser(&self, _key: &str) -> BoxFuture<'static, Result<BrowserLogin, Refusal>> {
+        Box::pin(std::future::ready(Err(only_on_agents())))
+    }
+
     /// Returns a page for Prometheus, provided that the token is a metrics token. The token is `None` for a
     /// request by root on the socket.
     fn metrics(&self, _: MetricsPage, _token: Option<String>) -> BoxFuture<'static, Result<String, Refusal>> {
         let hint = "ask an agent that runs with --http, or its socket";
         Box::pin(std::future::ready(Err(Refusal::not_found("only agents have metrics", hint))))
     }
+}
+
+fn only_on_agents() -> Refusal {
+    let hint = "open the link at the page's domain, or at the HTTPS address of a node";
+    Refusal::new(ErrorCode::Unauthenticated, "`covey ui` does not accept sign-in links", Some(hint))
+}
+
+/// A browser that has signed in with a link.
+#[derive(Clone)]
+pub struct BrowserLogin {
+    pub caller: Caller,
+    /// The id under which the cell lists the browser.
+    pub id: String,
+    /// Milliseconds since 1970.
+    pub signed_in_ms: u64,
 }
 
 /// The holder of an API token. The backend enforces the token's limits.
@@ -66,7 +97,7 @@ pub struct TokenCaller {
 /// State shared by all requests of one login.
 pub(crate) struct Account {
     pub(crate) caller: Caller,
-    backend: Arc<dyn Backend>,
+    pub(crate) backend: Arc<dyn Backend>,
     calls: Arc<Semaphore>,
     followed: Arc<Semaphore>,
     opened: Arc<Semaphore>,
@@ -122,8 +153,10 @@ pub(crate) fn busy(message: String) -> Refusal {
 pub(crate) struct Client {
     pub(crate) account: Arc<Account>,
     pub(crate) keys: Arc<Keys>,
-    /// The key's secret and its record, or `None` for root on the socket, tasks and API tokens.
+    /// The key's secret and its record, or `None` for root on the socket, tasks, API tokens and browsers.
     pub(crate) key: Option<(String, Key)>,
+    /// The key and the login of a browser that has signed in with a link.
+    pub(crate) browser: Option<(String, BrowserLogin)>,
     pub(crate) has_read_only_token: bool,
     /// Whether the request came from the network.
     pub(crate) is_remote: bool,
@@ -135,14 +168,42 @@ impl Client {
     }
 
     pub(crate) fn is_page(&self) -> bool {
-        self.key.as_ref().is_some_and(|(_, key)| key.options.for_page)
+        self.browser.is_some() || self.key.as_ref().is_some_and(|(_, key)| key.options.for_page)
     }
 
-    /// Waits until the key expires or is revoked.
+    /// Returns when the browser signed in, or when the key was created.
+    pub(crate) fn signed_in_ms(&self) -> Option<u64> {
+        let of_browser = self.browser.as_ref().map(|(_, browser)| browser.signed_in_ms);
+        of_browser.or_else(|| self.key.as_ref().map(|(_, key)| key.created_ms()))
+    }
+
+    /// Guards whatever admits a node or an admin, so that a page that was left open cannot give lasting access.
+    pub(crate) fn check_recent_sign_in(&self, what: &str) -> Result<(), Refusal> {
+        let is_recent = |time_ms: u64| time_ms.abs_diff((self.keys.now_ms)()) < RECENT_SIGN_IN_MS;
+        if !self.is_page() || self.signed_in_ms().is_some_and(is_recent) {
+            return Ok(());
+        }
+        let hint = match self.browser {
+            Some(_) => {
+                "open a new link: `covey ui --link` prints one, and so does `covey user add NAME --admin` on a node"
+            }
+            None => "open a new link: press Enter in `covey ui`, or run it again",
+        };
+        let message = format!("{what} needs a sign-in from the last ten minutes");
+        Err(Refusal::new(ErrorCode::SignInAgain, message, Some(hint)))
+    }
+
+    /// Waits until the client's key expires or is revoked.
     pub(crate) async fn ended(&self) -> Refusal {
-        match &self.key {
-            Some((secret, _)) => self.keys.ended(secret).await,
-            None => std::future::pending().await,
+        if let Some((secret, _)) = &self.key {
+            return self.keys.ended(secret).await;
+        }
+        let Some((key, _)) = &self.browser else { return pending().await };
+        loop {
+            tokio::time::sleep(BROWSER_CHECK_INTERVAL).await;
+            if let Err(refusal) = self.account.backend.browser(key).await {
+                return refusal;
+            }
         }
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct Error {
 pub(crate) const STATUSES: [(StatusCode, &[ErrorCode]); 11] = [
     (StatusCode::BAD_REQUEST, &[ErrorCode::Invalid]),
     (StatusCode::UNAUTHORIZED, &[ErrorCode::Unauthenticated]),
-    (StatusCode::FORBIDDEN, &[ErrorCode::Denied]),
+    (StatusCode::FORBIDDEN, &[ErrorCode::Denied, ErrorCode::SignInAgain]),
     (StatusCode::NOT_FOUND, &[ErrorCode::NotFound]),
     (StatusCode::METHOD_NOT_ALLOWED, &[ErrorCode::WrongMethod]),
     (

@@ -1,9 +1,6 @@
 //! The keys that authenticate requests, and the one-time codes that a browser exchanges for a key.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use api::{hex, http::NewKey};
 use model::{
@@ -39,7 +36,7 @@ pub(crate) struct Key {
     pub(crate) caller: Caller,
     pub(crate) options: NewKey,
     is_code: bool,
-    expires_ms: u64,
+    pub(crate) expires_ms: u64,
 }
 
 impl Key {
@@ -56,9 +53,9 @@ impl Key {
             .contains(&self.expires_ms.saturating_sub(now_ms))
     }
 
-    /// Returns the expiry time in RFC 3339 format.
-    pub(crate) fn expires(&self) -> String {
-        humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.expires_ms)).to_string()
+    /// Returns when the key, or the code for it, was created.
+    pub(crate) fn created_ms(&self) -> u64 {
+        self.expires_ms.saturating_sub(self.options.ttl_ms)
     }
 }
 
@@ -73,7 +70,7 @@ pub struct Keys {
     stored: watch::Sender<StoredKeys>,
     save: Save,
     /// Returns the time in milliseconds since 1970.
-    now_ms: fn() -> u64,
+    pub(crate) now_ms: fn() -> u64,
 }
 
 /// By default, keys are kept only in memory.

@@ -30,7 +30,7 @@ mod task;
 mod terminal;
 
 pub use self::{
-    backend::{Backend, PAGE_ID_PREFIX, TokenCaller},
+    backend::{Backend, BrowserLogin, PAGE_ID_PREFIX, TokenCaller},
     connection::Tls,
     guard::PageDomain,
     keys::{Caller, Keys, StoredKeys},

@@ -102,6 +102,10 @@ pub(crate) struct Route {
     shows_env_to_page: bool,
     /// Whether the request carries a one-time code instead of a key.
     pub(crate) takes_code: bool,
+    /// Whether that code belongs to a sign-in link, and not to `covey ui`.
+    pub(crate) takes_link: bool,
+    /// Whether each request generates new secrets. It is then never a repetition, whatever its `Idempotency-Key` is.
+    pub(crate) makes_secrets: bool,
     handler: Handler,
 }
 
@@ -129,6 +133,8 @@ impl Route {
             is_for_page,
             shows_env_to_page: false,
             takes_code: false,
+            takes_link: false,
+            makes_secrets: false,
             handler,
         }
     }
@@ -184,6 +190,14 @@ impl Route {
             None,
         ));
         Route { takes_code: true, ..self.for_page() }
+    }
+
+    pub(crate) fn with_link(self) -> Route {
+        Route { takes_link: true, ..self.with_code() }
+    }
+
+    pub(crate) fn makes_secrets(self) -> Route {
+        Route { makes_secrets: true, ..self }
     }
 
     /// Adds the `dry_run` flag. The handler must check `Context::dry_run` and respond with a `T` if it is

@@ -10,6 +10,7 @@ mod jobs;
 mod one_off;
 mod secrets;
 mod session;
+mod sign_in;
 mod sources;
 mod stacks;
 mod submit;
@@ -25,6 +26,7 @@ pub(crate) use self::session::PathEvent;
 pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let groups = [
         session::routes,
+        sign_in::routes,
         jobs::reads,
         jobs::changes,
         attach::routes,

@@ -30,7 +30,7 @@ use tokio::{
 use crate::{
     admission::{Holder, Seat},
     answer,
-    backend::{Account, Backend, Client},
+    backend::{Account, BROWSER_KEY_PREFIX, Backend, Client},
     connection::{self, READ_TIMEOUT, Tls},
     download,
     error::{Error, invalid, misuse},
@@ -47,6 +47,8 @@ use crate::{
 
 /// The size limit for the body of a request that has no key.
 const MAX_CODE_BYTES: usize = 1024;
+/// With this many accounts, the idle ones are deleted. Each sign-in adds an account.
+const MAX_IDLE_ACCOUNTS: usize = 4096;
 
 /// Serves the API and the page.
 pub struct Server(Router);
@@ -147,9 +149,10 @@ async fn handle(shared: Arc<Shared>, route: &'static Route, request: Request) ->
     }
     let (client, body, _memory) = if route.takes_code {
         let body = Input::from_body(&read(&head.headers, body, MAX_CODE_BYTES).await?)?;
-        (shared.client(Some(shared.keys.exchange(&body.get::<String>("code", None)?)?)), body, None)
+        let code: String = body.get("code", None)?;
+        (shared.client_of_code(route, &code).await?, body, None)
     } else {
-        let client = shared.authenticate(&head)?;
+        let client = shared.authenticate(&head).await?;
         if let Some(seat) = head.extensions.get::<Seat>() {
             seat.confirm(Holder::User(client.account.caller.user.owner().to_owned()));
         }
@@ -159,7 +162,7 @@ async fn handle(shared: Arc<Shared>, route: &'static Route, request: Request) ->
     let target = head.uri.path_and_query().map_or("", |all| all.as_str());
     let id = header(&head.headers, "idempotency-key").map(|key| request_id(key, &head.method, target, &body));
     let mut context = route.context(client, target, body)?;
-    context.id = id.transpose()?;
+    context.id = id.transpose()?.filter(|_| !route.makes_secrets);
     match route.format {
         Format::Terminal => return Ok(terminal::respond(context, head).await?),
         Format::File => return Ok(download::respond(context).await?),
@@ -217,13 +220,14 @@ async fn read(headers: &HeaderMap, body: Body, most: usize) -> Result<axum::body
 }
 
 impl Shared {
-    fn authenticate(&self, Parts { headers, extensions, .. }: &Parts) -> Result<Client, Refusal> {
+    async fn authenticate(&self, Parts { headers, extensions, .. }: &Parts) -> Result<Client, Refusal> {
         if let Some(task) = extensions.get::<TaskClient>() {
             let account = task.authenticate(headers)?;
             return Ok(Client {
                 account,
                 keys: self.keys.clone(),
                 key: None,
+                browser: None,
                 has_read_only_token: false,
                 is_remote: false,
             });
@@ -239,7 +243,21 @@ impl Shared {
                 ..self.client_for(token.caller, None)
             });
         }
+        if secret.starts_with(BROWSER_KEY_PREFIX) {
+            let browser = self.backend.browser(secret).await?;
+            let client = self.client_for(browser.caller.clone(), None);
+            return Ok(Client { browser: Some((secret.into(), browser)), ..client });
+        }
         Ok(self.client(Some((secret.into(), self.keys.find(secret)?))))
+    }
+
+    /// A code of `covey ui` is exchanged at once, whereas a sign-in link is only checked.
+    async fn client_of_code(&self, route: &Route, code: &str) -> Result<Client, Refusal> {
+        if !route.takes_link {
+            return Ok(self.client(Some(self.keys.exchange(code)?)));
+        }
+        let user = self.backend.user_of_link(code).await?;
+        Ok(self.client_for(Caller { user, login: None }, None))
     }
 
     fn client(&self, key: Option<(String, Key)>) -> Client {
@@ -250,8 +268,12 @@ impl Shared {
 
     fn client_for(&self, caller: Caller, key: Option<(String, Key)>) -> Client {
         let new = |caller: &Caller| Arc::new(Account::new(caller.clone(), self.backend.clone()));
-        let account = self.accounts.lock().entry(caller).or_insert_with_key(new).clone();
+        let mut accounts = self.accounts.lock();
+        if accounts.len() >= MAX_IDLE_ACCOUNTS {
+            accounts.retain(|_, account| Arc::strong_count(account) > 1);
+        }
+        let account = accounts.entry(caller).or_insert_with_key(new).clone();
         let is_remote = matches!(self.place, Place::Network(_) | Place::Proxy(_));
-        Client { account, keys: self.keys.clone(), key, has_read_only_token: false, is_remote }
+        Client { account, keys: self.keys.clone(), key, browser: None, has_read_only_token: false, is_remote }
     }
 }

@@ -213,6 +213,7 @@ async fn request(mut verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Image(args) => images::image(args, session).await,
         Verb::Volume(args) => volumes::volume(args, session).await,
         Verb::Secret(args) => secrets::secret(args, session).await,
+        Verb::Ui(args) if args.link => token::own_link(session).await,
         Verb::Ui(args) => ui::ui(args, session).await,
         Verb::Job(verb) => request_job(verb, session).await,
         Verb::Stack(verb) => stacks::request(verb, session).await,
@@ -255,6 +256,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Wait(args) => format!("wait for {}", args.targets),
         Verb::Ui(args) if args.domain.is_some() => "change the page's domain".into(),
         Verb::Ui(args) if args.end => "revoke the HTTP API keys".into(),
+        Verb::Ui(args) if args.link => "create a sign-in link".into(),
         Verb::Ui(_) => "open the page and the HTTP API".into(),
         Verb::Login(_) => "log in".into(),
         Verb::Image(args) => images::describe(args),
@@ -417,7 +419,7 @@ fn describe_cell(verb: &Cell) -> String {
 async fn request_user(verb: User, session: &Session) -> Result<(), Failure> {
     match verb {
         User::Grant(args) => access::grant(args, session).await,
-        User::Add { name, admin } => token::add_user(name, admin, session).await,
+        User::Add { name, admin, read_only } => token::add_user(name, admin, read_only, session).await,
         User::Ls => session.show(calls::ListUsers {}, output::users).await,
         User::Rm { name, login } => access::remove_user(name, login, session).await,
         User::Quota(verb) => quota::quota(verb, session).await,

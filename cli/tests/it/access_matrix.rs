@@ -29,6 +29,12 @@ const CALLS: &str = r#"
 {"access": {"list_quotas": {}}}
 {"access": {"list_limits": {"owner": "ann"}}}
 {"access": {"list_tokens": {}}}
+{"access": {"show_caller": {}}}
+{"access": {"list_browsers": {}}}
+{"access": {"add_user": {"name": "none", "admin": false, "read_only": false, "link_hash": "0"}}}
+{"access": {"create_link": {"link_hash": "0"}}}
+{"access": {"sign_in": {"link_hash": "0", "key_hash": "0", "label": ""}}}
+{"access": {"sign_out": {"id": "none"}}}
 {"jobs": {"show_job": {JOB}}}
 {"jobs": {"list_versions": {JOB}}}
 {"stacks": {"show_stack": {"stack": {"owner": "ann", "name": "none"}}}}
@@ -289,6 +295,9 @@ async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
     let not_for_tasks = [
         "ui --on-node",
         "ui --end",
+        "ui --link",
+        "sign-in",
+        "sign-out",
         "image pull",
         "image push",
         "image rm",
@@ -350,7 +359,8 @@ const ENTER_BY_COMMAND: &str =
     BeginCopy RenewCopy RemoveCopy FollowStack UnfollowStack";
 /// Calls that are no way into a job. An image name is private to its user, and a job keeps the digest that it was
 /// submitted with. `CopyStack` enters its original through `BeginCopy`, and `StartBuild` its job through `RunAll`.
-const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
+const STAY_OUTSIDE: &str = "ShowCaller CreateLink SignIn SignOut ListBrowsers
+    ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
     SummarizeStack DiffRelease

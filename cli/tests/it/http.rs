@@ -12,7 +12,7 @@ use std::{
 use api::http::Link;
 use ledger::level::LEVEL;
 use nix::sys::signal::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::{self, Message, client::IntoClientRequest};
 
 use crate::{
@@ -168,7 +168,7 @@ fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
     let node = start();
     node.together(&["n1"]);
     assert_eq!(error(&root_ui.1, "jobs", &[]), Value::Null);
-    assert_eq!(node.json(&["ui", "--end", "--json"]), serde_json::json!({"keys": 1, "processes": 1}));
+    assert_eq!(node.json(&["ui", "--end", "--json"]), json!({"keys": 1, "processes": 1}));
     assert!(root_ui.0.wait().unwrap().success());
     assert_eq!(error(&root, "jobs", &[]), "unauthenticated");
 
@@ -186,6 +186,61 @@ fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
     assert_eq!(error(&ci, "jobs", &[]), "unauthenticated");
     assert_eq!(error(&ann, "jobs", &[]), "denied");
     node.end(Signal::SIGTERM);
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_link_signs_a_browser_in_through_any_node_until_its_user_is_removed() {
+    support::own_network();
+    let temp = tempfile::tempdir().unwrap();
+    let start = |name, args: &[&str], token: &str| {
+        cell::Node::start_version(temp.path(), name, "127.0.0.1:0", args, token, LEVEL)
+    };
+    let n1 = start("n1", &["--http", "127.0.0.1:7421"], "");
+    let first = n1.together(&["n1"]);
+    let n2 = start("n2", &["--http", "127.0.0.1:7422", "--join", &first], &done(n1.command(&["token"])));
+    n2.together(&["n1", "n2"]);
+    let send = |node: u8, key: &str, path: &str, more: &[&str]| -> Value {
+        let mut curl = curl();
+        curl.arg("--cacert").arg(temp.path().join(format!("n{node}/http-cert.pem"))).args(more);
+        curl.args(["--oauth2-bearer", key, &format!("https://127.0.0.1:742{node}/v1/{path}")]);
+        support::json(&curl.output().unwrap())
+    };
+    let error = |key: &str, path: &str, more: &[&str]| send(1, key, path, more)["error"]["code"].take();
+    let sign_in = |node: u8, added: &Value, check: bool| {
+        let body = json!({"code": added["code"], "check": check, "browser": "curl"});
+        send(node, "none", "sign-in", &["--json", &body.to_string()])
+    };
+
+    let added = n1.json(&["user", "add", "ann", "--admin", "--json"]);
+    assert!(added["link"].as_str().unwrap().starts_with("https://127.0.0.1:742"), "{added}");
+    assert_eq!(sign_in(2, &added, true)["user"], "ann");
+    let session = sign_in(1, &added, false);
+    let ann = session["key"].as_str().unwrap();
+    assert_eq!(send(2, ann, "session", &[])["is_admin"], true);
+    assert_eq!(sign_in(2, &added, false)["error"]["code"], "unauthenticated");
+
+    let added = send(2, ann, "users", &["--json", r#"{"name": "eve", "read_only": true}"#]);
+    let session = sign_in(2, &added, false);
+    let eve = session["key"].as_str().unwrap();
+    assert_eq!(session["read_only"], true);
+    assert_eq!(error(eve, "jobs", &[]), Value::Null);
+    assert_eq!(error(eve, "jobs/eve/web/stop", &["--json", "{}"]), "denied");
+    assert_eq!(error(eve, "sign-in/links", &["--json", "{}"]), "denied");
+    let login = User::login(temp.path().join("eve"), &first, added["token"].as_str().unwrap());
+    assert!(cell::text(&login.command(&["ui", "--link"]).output().unwrap()).contains("is read-only"));
+
+    let browsers = |key: &str| send(1, key, "browsers", &[])["items"].as_array().unwrap().clone();
+    assert_eq!([browsers(ann).len(), browsers(eve).len()], [2, 1]);
+    let of_ann = format!("browsers/{}", browsers(ann)[0]["id"].as_str().unwrap());
+    assert_eq!(error(eve, &of_ann, &["-X", "DELETE"]), "not_found");
+    assert_eq!(send(1, eve, "session", &["-X", "DELETE"])["keys"], 1);
+    done(n2.command(&["user", "rm", "ann"]));
+    for key in [ann, eve] {
+        access::until("the browser is signed out", || error(key, "jobs", &[]) == "unauthenticated");
+    }
+    n2.end(Signal::SIGKILL);
+    n1.end(Signal::SIGKILL);
 }
 
 #[testing::needs(root, tools)]

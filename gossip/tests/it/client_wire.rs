@@ -287,6 +287,21 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
             ttl_ms: 1000,
         }),
         Call::from(calls::CreateMetricsToken { hash: "ab".repeat(32), ttl_ms: 1000 }),
+        Call::from(calls::ShowCaller {}),
+        Call::from(calls::AddUser {
+            name: "ann".into(),
+            admin: false,
+            read_only: true,
+            link_hash: "ab".repeat(32),
+        }),
+        Call::from(calls::CreateLink { link_hash: "ab".repeat(32) }),
+        Call::from(calls::SignIn {
+            link_hash: "ab".repeat(32),
+            key_hash: "cd".repeat(32),
+            label: "Firefox".into(),
+        }),
+        Call::from(calls::SignOut { id: "cd".repeat(6) }),
+        Call::from(calls::ListBrowsers { user: Some("ann".into()) }),
     ]
 }
 

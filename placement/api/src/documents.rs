@@ -21,6 +21,7 @@ pub mod node;
 mod public;
 pub mod schedule;
 pub mod secrets;
+pub mod sign_in;
 pub mod sources;
 pub mod stack;
 pub mod task;

@@ -133,6 +133,7 @@ impl Response for backups::Store {}
 impl Response for backups::VolumesCopied {}
 impl Response for crate::documents::copies::StackCopied {}
 impl Response for change::StoppedHere {}
+impl Response for crate::documents::sign_in::CallerRights {}
 impl Response for http::KeysEnded {}
 impl Response for http::Link {}
 impl Response for images::BuildStarted {}

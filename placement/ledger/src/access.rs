@@ -12,6 +12,7 @@ pub(crate) mod principals;
 pub(crate) mod quota;
 mod rehearsals;
 pub(crate) mod rights;
+pub(crate) mod sign_in;
 mod stack_limit;
 pub(crate) mod teams;
 pub(crate) mod volume_sizes;
@@ -355,13 +356,14 @@ impl Ledger {
 // Removes users, teams, logins and tokens.
 
 impl Ledger {
-    /// Revokes the login whose key hash starts with `id`. The last login ends only when the user is removed.
+    /// Revokes the login whose key hash starts with `id`. The last login ends only when the user is removed,
+    /// unless it is a browser.
     fn remove_login(&mut self, principal: &Principal, id: &str) -> Result<Answer, Refusal> {
         let who = &principal.0;
         let logins = &mut self.principals.get_mut(principal).ok_or_else(|| no_user(principal))?.logins;
         let mut named = (0..logins.len()).filter(|at| !id.is_empty() && logins[*at].key.starts_with(id));
         match (named.next(), named.next()) {
-            (Some(at), None) if logins.len() > 1 => {
+            (Some(at), None) if logins.len() > 1 || logins[at].browser.is_some() => {
                 logins.remove(at);
                 Ok(CHANGED)
             }

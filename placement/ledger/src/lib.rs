@@ -66,6 +66,7 @@ pub use crate::{
         principals::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, TokenDates, TokenRecord},
         quota::{EarlierQuotas, NewQuota, Quota},
         rights::check_cell_name,
+        sign_in::{BROWSER_TTL_MS, LINK_TTL_MS, SignInStep},
         teams::Team,
     },
     addons::{
@@ -429,6 +430,11 @@ pub enum Command {
         key_hash: String,
         token_hash: String,
     },
+    /// Adds a user, creates a sign-in link for them, or signs one of their browsers in or out.
+    SignIn {
+        user: Principal,
+        step: SignInStep,
+    },
     /// Grants rights to a user, or revokes them.
     Grant {
         principal: Principal,
@@ -644,6 +650,8 @@ pub(crate) enum Right<'a> {
     CreateToken(&'a ApiToken),
     /// The user must be the owner of the API token with this hash.
     RemoveToken(&'a str),
+    /// The user must be this one.
+    BeUser(&'a Principal),
     /// The right to change the jobs of this owner.
     ActForOwner(&'a str),
 }
@@ -671,6 +679,7 @@ impl Command {
             Command::Clock(_)
             | Command::Copy { .. }
             | Command::Follow { .. }
+            | Command::SignIn { .. }
             | Command::Rotation(RotationStep::Dismiss)
             | Command::SetPageDomain { .. }
             | Command::StepRelease { .. }
@@ -696,8 +705,10 @@ impl Command {
             Command::Submit(new) => level_of_jobs(new.jobs.iter()),
             Command::Backup(BackupStep::Restore(part)) => {
                 let has_stacks = !part.stacks.is_empty() || !part.followed.is_empty();
-                let of_stacks = if has_stacks { level::LEVEL_2_1 } else { level::first() };
-                level_of_jobs(part.jobs.iter().map(|job| &job.submission)).max(of_stacks)
+                let mut users = part.cell.iter().flat_map(|cell| cell.users.values());
+                let needs_2_1 = has_stacks || users.any(|user| user.read_only);
+                let of_rest = if needs_2_1 { level::LEVEL_2_1 } else { level::first() };
+                level_of_jobs(part.jobs.iter().map(|job| &job.submission)).max(of_rest)
             }
             _ => level::first(),
         }
@@ -710,6 +721,8 @@ impl Command {
             Command::Follow { stack, step: FollowStep::End } => Right::EndJob(stack),
             Command::ApiToken { token, .. } => Right::CreateToken(token),
             Command::RemoveToken { hash } => Right::RemoveToken(hash),
+            Command::SignIn { step: SignInStep::AddUser { .. }, .. } => Right::Admin,
+            Command::SignIn { user, .. } => Right::BeUser(user),
             Command::Copy { stack, step: CopyStep::Begin(_) | CopyStep::Renew { .. } | CopyStep::End } => {
                 Right::EndJob(stack)
             }
@@ -810,6 +823,7 @@ impl Ledger {
                 self.join(at, *node, name, addr.as_deref(), token_hash)
             }
             Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
+            Command::SignIn { user, step } => self.step_sign_in(at, user, step),
             Command::Grant { principal, give, take } => self.change_rights(at, principal, give, take),
             Command::Set { lost_after_ms, range, node_loss, domains, images, logs } => {
                 let log_forwarding = self.changed_log_forwarding(logs, at.ms)?;

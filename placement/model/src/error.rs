@@ -23,6 +23,8 @@ pub enum ErrorCode {
     Unauthenticated,
     /// The caller lacks a right.
     Denied,
+    /// The request needs a browser that has signed in more recently.
+    SignInAgain,
     /// The job, task, node or other object does not exist.
     NotFound,
     /// The HTTP route exists, but not with this method.

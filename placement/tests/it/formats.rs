@@ -610,6 +610,17 @@ fn mirrors() {
 }
 
 #[test]
+fn entries_about_signing_in() {
+    let steps = [
+        ledger::SignInStep::AddUser { admin: false, read_only: true, link_hash: "5a".into() },
+        ledger::SignInStep::Link { link_hash: "5a".into() },
+        ledger::SignInStep::Redeem { link_hash: "5a".into(), key_hash: "f0".into(), label: "Firefox".into() },
+        ledger::SignInStep::SignOut { login: "f0:browser".into() },
+    ];
+    frozen("sign_in_entries", &steps.map(|step| Command::SignIn { user: Principal("ann".into()), step }));
+}
+
+#[test]
 fn entries_about_following() {
     use ledger::stacks::{Attempt, FollowStep, Report, Tried};
 

@@ -22,6 +22,7 @@ pub(crate) mod rotation;
 pub(crate) mod schedules;
 pub(crate) mod scripts;
 pub(crate) mod secrets;
+mod sign_in;
 mod stack_limit;
 pub(crate) mod stacks;
 mod teams;

@@ -154,6 +154,7 @@ pub(crate) fn tokens(ledger: &Ledger, reader: &Principal) -> Vec<KnownToken> {
             role: match token.is_for_metrics {
                 true => OpenEnum::Unknown(cell::METRICS_ROLE.into()),
                 false if token.api.is_some() => OpenEnum::Unknown(cell::API_ROLE.into()),
+                false if token.is_link => OpenEnum::Unknown(cell::LINK_ROLE.into()),
                 false => token.role.into(),
             },
             name: token.api.as_ref().map(|api| api.name.clone()).or_else(|| token.name.clone()),

@@ -2,7 +2,8 @@
 
 use std::{io::Cursor, os::fd::AsRawFd, sync::Arc};
 
-use agent_control::errors::invalid;
+use agent_control::errors::{invalid, no_quorum};
+use agent_member::cell::Cell;
 use api::{Reply, Request};
 use futures_util::{
     StreamExt,
@@ -14,21 +15,25 @@ use gossip::{
     frame,
     token::Token,
 };
-use model::error::{ErrorCode, Refusal};
+use ledger::Ledger;
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::Principal,
+};
 use nix::sys::socket::{MsgFlags, recv};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Interest, duplex, split},
     net::UnixStream,
 };
-use web::{Backend, Caller, Channels, MetricsPage, TokenCaller};
+use web::{Backend, BrowserLogin, Caller, Channels, MetricsPage, TokenCaller};
 
 use super::strangers::MAX_REFUSED_BYTES;
 use crate::{
     dispatch::{serve_call, state::Server},
     https::Port,
     observe::metrics,
-    request::connection::Out,
+    request::{audit::short_hash, connection::Out},
 };
 
 /// The size of the per-request buffer between the agent and the HTTP server.
@@ -84,12 +89,52 @@ impl Backend for Agent {
         Some(TokenCaller { caller: Caller { user, login: Some(hash) }, is_read_only })
     }
 
+    fn user_of_link(&self, code: &str) -> BoxFuture<'static, Result<Principal, Refusal>> {
+        let hash = Token::hash(code);
+        let find = move |ledger: &Ledger| ledger.user_of_link(&hash, host::clock::now().wall_ms);
+        let unknown = "this link was used before, was replaced by a newer one, or has expired";
+        Box::pin(find_credential(self.0.common.cell.clone(), find, unknown))
+    }
+
+    fn browser(&self, key: &str) -> BoxFuture<'static, Result<BrowserLogin, Refusal>> {
+        let hash = Token::hash(key);
+        let find = move |ledger: &Ledger| {
+            let (user, login) = ledger.browser(&hash, host::clock::now().wall_ms)?;
+            let caller = Caller { user: user.clone(), login: Some(login.key.clone()) };
+            Some(BrowserLogin { caller, id: short_hash(&login.key), signed_in_ms: login.at_ms })
+        };
+        let unknown = "this browser was signed out, or its sign-in has expired";
+        Box::pin(find_credential(self.0.common.cell.clone(), find, unknown))
+    }
+
     fn metrics(
         &self,
         page: MetricsPage,
         token: Option<String>,
     ) -> BoxFuture<'static, Result<String, Refusal>> {
         Box::pin(metrics::page(self.0.exporter.clone(), page, token))
+    }
+}
+
+/// Looks for a link or a browser in this node's ledger. It may have just been created through another node, and
+/// `unauthenticated` makes the page forget its key, so that error needs a ledger that has caught up.
+async fn find_credential<T>(
+    cell: Cell,
+    find: impl Fn(&Ledger) -> Option<T>,
+    unknown: &'static str,
+) -> Result<T, Refusal> {
+    if let Some(found) = find(&cell.state()) {
+        return Ok(found);
+    }
+    cell.catch_up().await;
+    let has_placer = cell.placer().is_some_and(|placer| placer == cell.me() || cell.peers.is_alive(placer));
+    let hint = "get a new link with `covey ui --link`, or ask an admin to run `covey user add NAME`";
+    match find(&cell.state()) {
+        Some(found) => Ok(found),
+        None if has_placer => Err(Refusal::new(ErrorCode::Unauthenticated, unknown, Some(hint))),
+        None => {
+            Err(no_quorum("this node cannot check the sign-in, because its ledger may be outdated".into()))
+        }
     }
 }
 

@@ -64,7 +64,7 @@ pub(super) fn check_rights(ledger: &Ledger, token: &Principal, action: &Action) 
 }
 
 /// Whether the verb changes nothing, and shows no more than the right `read.jobs` does.
-fn only_reads(verb: Verb) -> bool {
+pub(super) fn only_reads(verb: Verb) -> bool {
     verb.audited() == Audited::IfDenied && matches!(verb.need(), Need::Login | Need::Read)
 }
 

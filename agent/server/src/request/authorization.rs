@@ -134,6 +134,7 @@ impl<'a> Access<'a> {
 /// someone else.
 fn check_client(ledger: &Ledger, client: &Caller, action: &Action) -> Result<(), Refusal> {
     let Caller { user: principal, login: Some(key) } = client else { return Ok(()) };
+    check_read_only(ledger, principal, action)?;
     if ledger.cell.is_none() {
         Err(no_quorum("this node has no copy of the ledger yet, so it cannot authenticate users".into()))
     } else if principal.is_task() {
@@ -144,7 +145,7 @@ fn check_client(ledger: &Ledger, client: &Caller, action: &Action) -> Result<(),
         api_tokens::check_rights(ledger, principal, action)
     } else if !ledger.principals.contains_key(principal) {
         Err(ledger.unknown_principal(principal))
-    } else if !ledger.has_login(principal, key) {
+    } else if !has_current_login(ledger, principal, key) {
         Err(Refusal::denied(format!("this login of `{}` was ended", principal.0), LOGIN_HINT))
     } else if action.verb == calls::StopHere::VERB {
         let message = "only a command on the node itself may stop its copy of a task";
@@ -158,6 +159,23 @@ fn check_client(ledger: &Ledger, client: &Caller, action: &Action) -> Result<(),
     } else {
         Ok(())
     }
+}
+
+/// A browser's login expires by itself, whereas that of the command line ends with its certificate.
+fn has_current_login(ledger: &Ledger, principal: &Principal, key: &str) -> bool {
+    let mut logins = ledger.principals.get(principal).into_iter().flat_map(|record| &record.logins);
+    logins.any(|login| login.key == key && !login.has_expired(host::clock::now().wall_ms))
+}
+
+/// A read-only user may only look, and sign their browsers in and out.
+fn check_read_only(ledger: &Ledger, principal: &Principal, action: &Action) -> Result<(), Refusal> {
+    let verb = action.verb;
+    let is_about_browser = [calls::SignIn::VERB, calls::SignOut::VERB].contains(&verb);
+    if api_tokens::only_reads(verb) || is_about_browser || !ledger.is_read_only(principal) {
+        return Ok(());
+    }
+    let message = format!("`{}` is read-only, and may not use `covey {}`", principal.owner(), verb.command());
+    Err(Refusal::denied(message, "ask an admin"))
 }
 
 /// Checks that a task still has its identity, and that the verb is one for tasks.
@@ -183,6 +201,7 @@ pub(crate) fn check_rights(ledger: &Ledger, principal: &Principal, action: &Acti
     let Some(role) = ledger.role(principal) else {
         return Err(ledger.unknown_principal(principal));
     };
+    check_read_only(ledger, principal, action)?;
     if ledger.acts_as_token(principal) {
         return api_tokens::check_rights(ledger, principal, action);
     }

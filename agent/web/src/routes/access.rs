@@ -7,6 +7,7 @@ use api::{
     documents::{
         List,
         cell::{Bounds, NewToken, Removed, Token, User},
+        sign_in::contact_address,
     },
     observe::audit::{AuditEntry, AuditFilter},
 };
@@ -31,11 +32,13 @@ pub(super) fn routes() -> Vec<Route> {
             let give = give.unwrap_or_default();
             let take = take.unwrap_or_default();
             calls::Grant { principal: c.path("user")?, give, take }
-        }),
+        })
+        .for_page(),
         route!(DELETE "/v1/users/{user}", "Revokes a user's access", (
             /// Revokes only the login whose id starts with this prefix.
             login: Option<String>,
-        ) -> Removed, |c| calls::RemoveUser { principal: c.path("user")?, login }),
+        ) -> Removed, |c| calls::RemoveUser { principal: c.path("user")?, login })
+        .for_page(),
         Route::get::<calls::ListTokens>("/v1/tokens"),
         route!(POST "/v1/tokens", "Creates a token for joining nodes or for a user's login", (
             role: Role = Role::Node,
@@ -45,7 +48,20 @@ pub(super) fn routes() -> Vec<Route> {
             ttl_ms: u64 = 3_600_000,
             /// 32 random hex digits. Required with an Idempotency-Key, since the cell stores only the hash.
             secret: Option<String>,
-        ) -> NewToken, |c| new_token(c, secret, |hash| calls::CreateToken { hash, role, name, uses, ttl_ms }).await?),
+        ) -> NewToken, |c| {
+            if role != Role::User {
+                c.client.check_recent_sign_in("adding a node or an admin")?;
+            }
+            let address = contact_address(c.ask(calls::ListNodes {}).await?.items);
+            let call = |hash| calls::CreateToken { hash, role, name, uses, ttl_ms };
+            let Document(mut made) = new_token(c, secret, call).await?;
+            made.command = Some(match role {
+                Role::Node | Role::Worker => format!("covey join {address} --token {}", made.token),
+                Role::User | Role::Admin => format!("covey login --node {address} --token {}", made.token),
+            });
+            Document(made)
+        })
+        .for_page(),
         route!(POST "/v1/metrics/tokens", "Creates a token that may only read metrics", (
             ttl_ms: u64 = ledger::MAX_TOKEN_TTL_MS,
             /// 32 random hex digits. Required with an Idempotency-Key, since the cell stores only the hash.
@@ -66,8 +82,9 @@ pub(super) fn routes() -> Vec<Route> {
             let rights = rights.unwrap_or_default();
             let call = |hash| calls::CreateApiToken { hash, name, owner, stack, read_only, rights, ttl_ms };
             new_token(c, secret, call).await?
-        }),
-        Route::delete::<calls::RemoveToken>("/v1/tokens/{id}"),
+        })
+        .for_page(),
+        Route::delete::<calls::RemoveToken>("/v1/tokens/{id}").for_page(),
         Route::get::<calls::ListQuotas>("/v1/quotas"),
         Route::get::<calls::ListLimits>("/v1/limits"),
         Route::post::<calls::SetQuota>("/v1/quotas/{owner}/{band}"),

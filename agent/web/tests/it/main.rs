@@ -5,6 +5,7 @@ mod attach;
 mod proxy;
 mod requests;
 mod routes;
+mod sign_in;
 mod stacks;
 mod streams;
 mod support;

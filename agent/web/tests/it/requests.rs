@@ -63,7 +63,7 @@ async fn a_code_works_once_and_its_key_does_only_what_the_page_offers() {
         ("GET /v1/jobs/-/a?show_env", 403),
         ("GET /v1/stacks/-/a/variables?show_env", 200),
         ("GET /v1/snapshot", 403),
-        ("POST /v1/tokens", 403),
+        ("POST /v1/metrics/tokens", 403),
         ("DELETE /v1/session", 200),
         ("GET /v1/jobs", 401),
     ] {

@@ -1,27 +1,34 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::UNIX_EPOCH,
 };
 
 use api::{
     Call, LogStream, Reply, Request,
-    calls::{self, ObserveCall, TasksCall},
+    calls::{self, AccessCall, ObserveCall, TasksCall},
     http::NewKey,
 };
 use futures_util::{
     StreamExt,
-    future::BoxFuture,
+    future::{BoxFuture, ready},
     stream::{self, BoxStream},
 };
-use model::{error::Refusal, ids::Principal};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::Principal,
+};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
     sync::{mpsc, watch},
 };
-use web::{Backend, Caller, Channels, Keys, Server};
+use web::{Backend, BrowserLogin, Caller, Channels, Keys, Server};
 
 pub(crate) const FULL: NewKey = NewKey { for_page: false, read_only: false, ttl_ms: 3_600_000 };
 
@@ -33,6 +40,9 @@ pub(crate) struct Script {
     pub(crate) responses: Mutex<BTreeMap<&'static str, Value>>,
     /// Has a receiver for each call that is open.
     pub(crate) open: watch::Sender<()>,
+    /// How long ago the browser signed in.
+    pub(crate) browser_age_ms: AtomicU64,
+    pub(crate) is_signed_out: AtomicBool,
 }
 
 impl Backend for Script {
@@ -59,6 +69,7 @@ impl Backend for Script {
             Call::Tasks(TasksCall::ListTasks(calls::ListTasks { job: Some(job) })) if job.name == "large" => {
                 item(json!("x".repeat(33 << 20)))
             }
+            Call::Access(AccessCall::ShowCaller(_)) => item(json!({"user": "ann", "is_admin": true})),
             Call::Jobs(calls::JobsCall::ShowJob(call)) if call.job.name == "db" => item(crate::attach::db()),
             call => {
                 let response = self.responses.lock().unwrap().get(call.metadata().name).cloned();
@@ -82,6 +93,21 @@ impl Backend for Script {
         });
         Box::pin(std::future::ready(Ok((input, output))))
     }
+
+    fn user_of_link(&self, code: &str) -> BoxFuture<'static, Result<Principal, Refusal>> {
+        Box::pin(ready(if code == "a" { Ok(ann().user) } else { Err(unknown()) }))
+    }
+
+    fn browser(&self, _: &str) -> BoxFuture<'static, Result<BrowserLogin, Refusal>> {
+        let now_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+        let signed_in_ms = now_ms - self.browser_age_ms.load(Ordering::Relaxed);
+        let browser = BrowserLogin { caller: ann(), id: "b".into(), signed_in_ms };
+        Box::pin(ready(if self.is_signed_out.load(Ordering::Relaxed) { Err(unknown()) } else { Ok(browser) }))
+    }
+}
+
+fn unknown() -> Refusal {
+    Refusal::new(ErrorCode::Unauthenticated, "unknown", None)
 }
 
 pub(crate) struct Site {

@@ -293,11 +293,13 @@ pub(crate) enum Cell {
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum User {
-    /// Add a user, and print the command with which they log in
+    /// Add a user, and print their login command and their link to the web page
     ///
-    /// Send the command privately: anybody who has its token can log in under this name, once. A user may change their own
+    /// Send both privately: each lets anybody log in under this name, once within a day. A user may change their own
     /// jobs, and an admin may change everything. Repeat the command to let an existing user log in again.
-    #[command(after_help = "Examples:\n  covey user add ann\n  covey user add bob --admin")]
+    #[command(
+        after_help = "Examples:\n  covey user add ann\n  covey user add bob --admin\n  covey user add eve --read-only"
+    )]
     #[command(args = effect_options())]
     Add {
         /// Name of the user
@@ -306,8 +308,11 @@ pub(crate) enum User {
         /// Make the user an admin
         #[arg(long)]
         admin: bool,
+        /// Let the user see every job and log, but change nothing
+        #[arg(long, conflicts_with = "admin")]
+        read_only: bool,
     },
-    /// List the users and admins who have logged in, and their rights
+    /// List the users and admins, and their rights
     #[command(after_help = "Example: covey user ls")]
     Ls,
     /// Revoke a user's access
@@ -322,7 +327,7 @@ pub(crate) enum User {
         /// Name of the user
         #[arg(value_name = "USER")]
         name: String,
-        /// Revoke only the login with this id (see `covey user ls`), such as a lost laptop's
+        /// Revoke only the login or browser with this id (see `covey user ls`), such as a lost laptop's
         #[arg(long, value_name = "ID")]
         login: Option<String>,
     },

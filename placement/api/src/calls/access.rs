@@ -11,10 +11,11 @@ use super::{
 };
 use crate::{
     access::{Audited, Need, Verb},
-    bounds::{Bounded, Checked, MAX_HASH, MAX_NAME, MAX_RIGHT, Texts, fixed_size},
+    bounds::{Bounded, Checked, MAX_HASH, MAX_NAME, MAX_RIGHT, MAX_USER, Texts, fixed_size},
     documents::{
         List, Single,
         cell::{Bounds, KnownToken, NodeLimit, QuotaChange, Quotas, Removed, Token, User},
+        sign_in::{Browser, CallerRights, LinkCreated},
     },
     http::{KeysEnded, Link, NewKey},
     observe::audit::{AuditEntry, AuditFilter},
@@ -24,10 +25,73 @@ calls! {
     /// Calls about users, tokens, quotas, HTTP keys and the audit log.
     pub enum AccessCall;
 
-    /// Lists the users and admins who have logged in.
+    /// Lists the users and admins.
     pub struct ListUsers {} -> List<User> {
         route: Read,
         verb: Verb::new("user ls", Need::Login, Audited::IfDenied),
+    }
+
+    /// Names the caller, and says what they may do.
+    pub struct ShowCaller {} -> CallerRights {
+        route: Direct,
+        verb: ListUsers::VERB,
+        on_removed_node: true,
+    }
+
+    /// Adds a user unless they exist, and creates a sign-in link for them.
+    pub struct AddUser {
+        name: String [MAX_NAME],
+        admin: bool,
+        /// The user sees every job and log, and can change nothing.
+        read_only: bool,
+        /// The `gossip::token::Token::hash` of the link's code.
+        link_hash: String [MAX_HASH],
+    } -> LinkCreated {
+        route: Change,
+        verb: Verb::new("user add", Need::Admin, Audited::AtEnd),
+        action: |call, action| action.with(&call.name).flag("--admin", call.admin).flag("--read-only", call.read_only),
+        events: ["token_made"],
+    }
+
+    /// Creates a sign-in link for the caller.
+    pub struct CreateLink {
+        /// The `gossip::token::Token::hash` of the link's code.
+        link_hash: String [MAX_HASH],
+    } -> LinkCreated {
+        route: Change,
+        verb: Verb::new("ui --link", Need::Login, Audited::AtEnd).not_for_tasks(),
+        action: |call, action| action.with(format_args!("{:.12}", call.link_hash)),
+        events: ["token_made"],
+    }
+
+    /// Uses up the caller's link, and signs a browser in. The HTTP server makes this call for the link's user.
+    pub struct SignIn {
+        link_hash: String [MAX_HASH],
+        /// The `gossip::token::Token::hash` of the browser's new key.
+        key_hash: String [MAX_HASH],
+        label: String [MAX_USER],
+    } -> CallerRights {
+        route: Change,
+        verb: Verb::new("sign-in", Need::Login, Audited::AtEnd).not_for_tasks(),
+        action: |call, action| action.with(format_args!("{:.12} with the link {:.12}", call.key_hash, call.link_hash)),
+    }
+
+    /// Signs a browser out.
+    pub struct SignOut {
+        id: String [MAX_NAME],
+    } -> Removed {
+        route: Change,
+        verb: Verb::new("sign-out", Need::Login, Audited::AtEnd).not_for_tasks(),
+        action: |call, action| action.with(&call.id),
+    }
+
+    /// Lists the browsers that are signed in. A user sees only their own.
+    pub struct ListBrowsers {
+        /// Lists only the browsers of this user.
+        user: Option<String> [MAX_NAME],
+    } -> List<Browser> {
+        route: Read,
+        verb: ListUsers::VERB,
     }
 
     /// Grants and revokes rights of a user.

@@ -115,9 +115,12 @@ pub struct Rights {
     pub role: OpenEnum<Role>,
     /// Rights beyond those of the role.
     pub grants: BTreeSet<String>,
-    /// When the user first logged in (RFC 3339).
+    /// Whether the user may change nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
+    /// When the user was added (RFC 3339).
     pub created: String,
-    /// The ids of the logins, one for each machine.
+    /// The ids of the logins, one for each machine or browser.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logins: Vec<String>,
 }
@@ -144,6 +147,8 @@ pub struct Token {
 pub const METRICS_ROLE: &str = "metrics";
 /// The `role` in the documents of an API token.
 pub const API_ROLE: &str = "api";
+/// The `role` in the documents of a sign-in link.
+pub const LINK_ROLE: &str = "link";
 
 /// The output of `covey user quota ls`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -248,7 +253,11 @@ pub struct Removed {
 /// A new token including its secret, which only its creator knows.
 #[derive(Serialize, JsonSchema)]
 pub struct NewToken {
-    token: String,
+    /// The token's text.
+    pub token: String,
+    /// The command with which a machine joins or a user logs in. Only `POST /v1/tokens` has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
     role: OpenEnum<Role>,
     name: Option<String>,
     /// When the token expires (RFC 3339).
@@ -261,6 +270,6 @@ pub struct NewToken {
 impl NewToken {
     /// Combines the token's text with the cell's response.
     pub fn new(token: String, Token { role, name, expires, uses, cell_name, .. }: Token) -> NewToken {
-        NewToken { token, role, name, expires, uses, cell: cell_name }
+        NewToken { token, command: None, role, name, expires, uses, cell: cell_name }
     }
 }

@@ -78,7 +78,11 @@ impl Ledger {
             Right::ActForOwner(_) if self.acts_as_token(principal) => {
                 Err(self.outside_limit(principal, "alert rules"))
             }
-            Right::Admin | Right::ActForOwner(_) | Right::CreateToken(_) | Right::RemoveToken(_) => Ok(()),
+            Right::Admin
+            | Right::ActForOwner(_)
+            | Right::CreateToken(_)
+            | Right::RemoveToken(_)
+            | Right::BeUser(_) => Ok(()),
         }
     }
 

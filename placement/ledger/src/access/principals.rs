@@ -59,6 +59,9 @@ pub struct TokenRecord {
     /// Whether the token only grants access to metrics. Such a token has zero `uses`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_for_metrics: bool,
+    /// Whether the token is a sign-in link, which only a browser can use.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_link: bool,
     /// Set for an API token, which also has zero `uses`.
     pub api: Option<Box<ApiToken>>,
     /// Fields written by a later version of covey. Preserved.
@@ -79,14 +82,14 @@ impl TokenRecord {
     }
 }
 
-/// A user or an admin who has logged in.
+/// A user or an admin.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrincipalRecord {
     /// Distinguishes the user from all others who have had or will have the same name.
     pub id: Option<String>,
     pub role: Role,
-    /// Time of the first login, milliseconds since 1970.
+    /// When the user was added or first logged in, milliseconds since 1970.
     pub created_ms: u64,
     /// Who created the token.
     pub by: Option<Principal>,
@@ -97,6 +100,9 @@ pub struct PrincipalRecord {
     /// Granted rights beyond those of the role: see `grants`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub grants: BTreeSet<String>,
+    /// Whether the user may change nothing, whatever their grants are.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -106,17 +112,20 @@ impl PrincipalRecord {
     /// Creates a record without logins or grants.
     pub(crate) fn new(role: Role, created_ms: u64, by: Option<Principal>) -> PrincipalRecord {
         let (logins, grants, unknown_fields) = Default::default();
-        PrincipalRecord { id: None, role, created_ms, by, logins, grants, unknown_fields }
+        PrincipalRecord { id: None, role, created_ms, by, logins, grants, read_only: false, unknown_fields }
     }
 }
 
-/// A login of a principal, on one machine.
+/// A login of a principal, on one machine or in one browser.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
-    /// The SHA-256 of the public key, in 64 hex digits.
+    /// The SHA-256 of the public key in 64 hex digits, or that of a browser's key with a suffix.
     pub key: String,
     /// Milliseconds since 1970.
     pub at_ms: u64,
+    /// The label of a browser, or `None` for a login of the command line.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub browser: Option<String>,
 }
 
 /// The properties of a new token.
@@ -168,6 +177,7 @@ impl Ledger {
             original: None,
             by: at.by.cloned(),
             is_for_metrics: false,
+            is_link: false,
             api: None,
             unknown_fields: UnknownFields::new(),
         };
@@ -246,23 +256,39 @@ impl Ledger {
         self.check_principal(&name, role)?;
         let principal = Principal(name);
         let is_new = !self.principals.contains_key(&principal);
-        if is_new && self.principals.len() >= MAX_PRINCIPALS {
-            return Err(Refusal::invalid(format_args!("a cell can have at most {MAX_PRINCIPALS} users")));
-        }
+        self.check_room_for_user(&principal)?;
         let mut changed = self.count_use(token_hash, key.into()) || is_new;
-        // A user who takes over a running team keeps access to its backups.
-        let team = Arc::make_mut(&mut self.teams).remove(&principal.0);
-        let record = self.principals.entry(principal.clone()).or_insert_with(|| PrincipalRecord {
-            id: team.map_or_else(|| Some(new_owner_id(at)), |team| team.id),
-            ..PrincipalRecord::new(role, at.ms, by)
-        });
+        let record = self.enroll_user(at, &principal, role, by);
         if !record.logins.iter().any(|login| login.key == key) {
-            record.logins.push(Login { key: key.into(), at_ms: at.ms });
+            record.logins.push(Login { key: key.into(), at_ms: at.ms, browser: None });
             let old = record.logins.len().saturating_sub(MAX_LOGINS);
             record.logins.drain(..old);
             changed = true;
         }
         Ok(Answer::Done { job: None, access: Some(Access::Principal { principal, role }), changed })
+    }
+
+    pub(super) fn check_room_for_user(&self, principal: &Principal) -> Result<(), Refusal> {
+        if self.principals.len() >= MAX_PRINCIPALS && !self.principals.contains_key(principal) {
+            return Err(Refusal::invalid(format_args!("a cell can have at most {MAX_PRINCIPALS} users")));
+        }
+        Ok(())
+    }
+
+    /// Returns the record of a user, and creates it if they are new.
+    pub(super) fn enroll_user(
+        &mut self,
+        at: &Context<'_>,
+        principal: &Principal,
+        role: Role,
+        by: Option<Principal>,
+    ) -> &mut PrincipalRecord {
+        // A user who takes over a running team keeps access to its backups.
+        let team = Arc::make_mut(&mut self.teams).remove(&principal.0);
+        self.principals.entry(principal.clone()).or_insert_with(|| PrincipalRecord {
+            id: team.map_or_else(|| Some(new_owner_id(at)), |team| team.id),
+            ..PrincipalRecord::new(role, at.ms, by)
+        })
     }
 
     /// Returns the token if `who` may use it now or has used it before. If `login` is true, the token must be
@@ -279,6 +305,10 @@ impl Ledger {
         };
         if token.is_for_metrics {
             return Err(Refusal::denied("the token may only read metrics", new_token_hint(login)));
+        }
+        if token.is_link {
+            let message = "the token is the code of a sign-in link, which works only in a browser";
+            return Err(Refusal::denied(message, new_token_hint(login)));
         }
         match (login, token.role) {
             (false, Role::Node | Role::Worker) | (true, Role::User | Role::Admin) => {}
@@ -353,7 +383,7 @@ impl Ledger {
     }
 }
 
-fn is_hash(text: &str) -> bool {
+pub(super) fn is_hash(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
 }
 

@@ -199,6 +199,11 @@ impl Ledger {
             Right::RemoveToken(_) => {
                 Err(Refusal::denied(format_args!("`{who}` may not revoke this token"), "ask an admin"))
             }
+            Right::BeUser(user) if user == principal => Ok(()),
+            Right::BeUser(_) => {
+                let message = format_args!("`{who}` may not sign another user in or out");
+                Err(Refusal::denied(message, "ask an admin"))
+            }
             // Each job is checked by the caller.
             Right::SubmitJobs => Ok(()),
             Right::Admin => {

@@ -74,6 +74,9 @@ pub struct RestoredUser {
     pub id: Option<String>,
     pub role: Role,
     pub grants: BTreeSet<String>,
+    /// Whether the user may change nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
 }
 
 /// A job to restore. The fields other than `submission` apply only if the job is created.
@@ -256,6 +259,7 @@ impl Ledger {
             .entry(name.clone())
             .or_insert_with(|| PrincipalRecord::new(user.role, at.ms, at.by.cloned()));
         record.id.clone_from(&user.id);
+        record.read_only |= user.read_only;
         record.grants.clear();
         self.grant(name, &user.grants, &BTreeSet::new()).map(drop)
     }

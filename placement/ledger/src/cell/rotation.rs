@@ -181,6 +181,7 @@ impl Ledger {
                 rotation.waiting = members();
                 // The tokens' secrets may have been sent to whoever holds the old key.
                 self.tokens.retain(|_, token| token.is_for_metrics);
+                self.sign_out_all_browsers();
             }
             RotationStep::Reseal { new, values } if is_at(new, RotationStage::Switch) => {
                 return Ok(Answer::done(self.reseal(&rotation.old, values)));

@@ -31,6 +31,9 @@ pub(crate) struct Ui {
     /// How long the key or the browser's session lasts; at most 90d
     #[arg(long, value_name = "DURATION", default_value = "12h")]
     pub(crate) ttl: DurationArg,
+    /// Print a link that signs a browser in for 30 days, and exit
+    #[arg(long, conflicts_with_all = ["port", "read_only", "key", "ttl", "on_node", "qr", "end"])]
+    pub(crate) link: bool,
     /// Do not start a browser
     #[arg(long)]
     pub(crate) no_open: bool,

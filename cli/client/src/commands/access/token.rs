@@ -1,13 +1,17 @@
-//! `covey cell token` and `covey user add`. The secret is generated here, and only its hash is sent.
+//! `covey cell token`, `covey user add` and `covey ui --link`. The secret is generated here, and only its hash is sent.
 
 use std::io::{IsTerminal, stderr, stdout};
 
 use api::{
     calls,
-    documents::{self, cell::NewToken, node::NodeState},
+    documents::{
+        self,
+        cell::NewToken,
+        sign_in::{NewLink, contact_address},
+    },
 };
 use gossip::token::Token;
-use ledger::Role;
+use ledger::{LINK_TTL_MS, Role};
 use model::error::ErrorCode;
 use serde_json::json;
 
@@ -18,8 +22,8 @@ use crate::{
     session::{self, Session},
 };
 
-/// How long the token of `covey user add` is valid.
-const LOGIN_TTL_MS: u64 = 24 * 3_600_000;
+/// What to do if the cell knows no address for a sign-in link.
+const PAGE_HINT: &str = "an admin can turn it on: covey ui --domain NAME";
 
 pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Failure> {
     let cell::TokenRole::Member(role) = args.role else { return api_token(args, session).await };
@@ -49,23 +53,68 @@ pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
 }
 
 /// `covey user add`.
-pub(crate) async fn add_user(name: String, is_admin: bool, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn add_user(
+    name: String,
+    is_admin: bool,
+    read_only: bool,
+    session: &Session,
+) -> Result<(), Failure> {
     let role = if is_admin { Role::Admin } else { Role::User };
     let node = login_address(session).await?;
-    let call = |hash| calls::CreateToken { hash, role, name: Some(name), uses: 1, ttl_ms: LOGIN_TTL_MS };
+    let add = |link_hash| calls::AddUser { name: name.clone(), admin: is_admin, read_only, link_hash };
+    let link = match create_link(add, session).await {
+        Ok(link) => Some(link),
+        // Until its upgrade is finished, a cell has no links. The first login then creates the user.
+        Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::Unsupported && !read_only => None,
+        Err(failure) => return Err(failure),
+    };
+    let call = |hash| calls::CreateToken { hash, role, name: Some(name), uses: 1, ttl_ms: LINK_TTL_MS };
     let (token, made) = create(call, session).await?;
     warn_of_team(&made);
     let login = format!("covey login --node {} --token {token}", printable(&node));
     if session.out.is_json() {
         let mut document = json!(NewToken::new(token, made));
         document["login"] = json!(login);
+        document["code"] = json!(link.as_ref().map(|link| &link.code));
+        document["link"] = json!(link.and_then(|link| link.link));
         return session.out.print_json(&document);
     }
+    let url = link.and_then(|link| link.link);
     if stderr().is_terminal() {
-        say!("covey: send this command to the user privately; it works once, within 24 hours");
+        if url.is_some() {
+            say!(
+                "covey: send the command and the link to the user privately; each works once, within 24 hours"
+            );
+        } else {
+            say!("covey: there is no sign-in link, because the web page is off; {PAGE_HINT}");
+            say!("covey: send this command to the user privately; it works once, within 24 hours");
+        }
     }
+    let url_line = url.map(|url| format!("{}\n", printable(&url))).unwrap_or_default();
     // `print_text` would wrap the command on a narrow terminal.
-    Ok(write_now(stdout(), format!("{login}\n").as_bytes())?)
+    Ok(write_now(stdout(), format!("{login}\n{url_line}").as_bytes())?)
+}
+
+/// `covey ui --link`.
+pub(crate) async fn own_link(session: &Session) -> Result<(), Failure> {
+    let link = create_link(|link_hash| calls::CreateLink { link_hash }, session).await?;
+    if session.out.is_json() {
+        return session.out.print_json(&json!(link));
+    }
+    let Some(url) = &link.link else {
+        return Err(Failure::new(ErrorCode::Conflict, "the web page is off", Some(PAGE_HINT)));
+    };
+    Ok(write_now(stdout(), format!("{}\n", printable(url)).as_bytes())?)
+}
+
+/// `call` stores the hash of the new link's code.
+async fn create_link<C: calls::Declaration<Response = documents::sign_in::LinkCreated>>(
+    call: impl FnOnce(String) -> C,
+    session: &Session,
+) -> Result<NewLink, Failure> {
+    let code = api::hex(&session::random_bits()?);
+    let created = session.read(call(Token::hash(&code))).await?;
+    Ok(NewLink::new(code, created))
 }
 
 /// Prefers the address that this client uses, because the nodes' own addresses may be private.
@@ -73,9 +122,7 @@ async fn login_address(session: &Session) -> Result<String, Failure> {
     if let Some(node) = session.endpoint.nodes().into_iter().next() {
         return Ok(node);
     }
-    let nodes = session.read(calls::ListNodes {}).await?.items;
-    let mut usable = nodes.into_iter().filter(|node| node.state.is(NodeState::Alive) && !node.worker);
-    Ok(usable.find_map(|node| node.addr).unwrap_or_else(|| "HOST:7411".to_owned()))
+    Ok(contact_address(session.read(calls::ListNodes {}).await?.items))
 }
 
 fn warn_of_team(made: &documents::cell::Token) {

@@ -12,7 +12,7 @@ pub(crate) fn users(list: &List<User>) -> String {
     let is_admin = |user: &User| user.rights.as_ref().is_some_and(|of| of.role.is(Role::Admin));
     Table::new(&list.items)
         .column("USER", |user| text(&user.name))
-        .column("ROLE", |user| optional(user.rights.as_ref().map(|of| &of.role)))
+        .column("ROLE", role)
         .column("SINCE", |user| optional(user.rights.as_ref().map(|of| &of.created)))
         .column("LOGINS", |user| optional(user.rights.as_ref().map(|of| joined(&of.logins, " "))))
         .column("RIGHTS", |user| if is_admin(user) { "all".to_owned() } else { rights(user) })
@@ -23,6 +23,13 @@ pub(crate) fn users(list: &List<User>) -> String {
 pub(crate) fn granted(user: &User) -> String {
     let already = if user.changed == Some(false) { "already " } else { "" };
     format!("{} {already}has the rights: {}", text(&user.name), rights(user))
+}
+
+fn role(user: &User) -> String {
+    match &user.rights {
+        Some(rights) if rights.read_only => "read-only".to_owned(),
+        rights => optional(rights.as_ref().map(|of| &of.role)),
+    }
 }
 
 fn rights(user: &User) -> String {

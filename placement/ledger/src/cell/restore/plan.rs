@@ -157,7 +157,11 @@ fn cell(saved: &Ledger, present: &Ledger) -> RestoredCell {
         ceilings: saved.ceilings.clone(),
         users: users
             .map(|(name, it)| {
-                (name.clone(), RestoredUser { id: it.id.clone(), role: it.role, grants: it.grants.clone() })
+                let grants = it.grants.clone();
+                (
+                    name.clone(),
+                    RestoredUser { id: it.id.clone(), role: it.role, grants, read_only: it.read_only },
+                )
             })
             .collect(),
         removed_users: saved.removed_users.clone(),
