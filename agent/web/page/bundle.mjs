@@ -1,0 +1,35 @@
+// How the page is bundled, for build.mjs and dev.mjs.
+import { readFileSync } from 'node:fs';
+import { basename } from 'node:path';
+
+export const OPTIONS = {
+  entryPoints: ['src/main.tsx'],
+  outdir: 'dist',
+  bundle: true,
+  splitting: true,
+  format: 'esm',
+  target: 'es2023',
+  metafile: true,
+  write: false,
+  logLevel: 'warning',
+};
+
+/** Lets the browser request the chunks of the first view together with main.js. */
+function preloads({ outputs }) {
+  return outputs['dist/main.js'].imports
+    .filter(({ kind }) => kind === 'import-statement')
+    .map(({ path }) => `<link rel="modulepreload" href="./${basename(path)}" />`)
+    .join('');
+}
+
+/** Returns the text of each file by its name. */
+export function filesOf({ outputFiles, metafile }) {
+  const html = readFileSync('index.html', 'utf8').replace('</head>', `${preloads(metafile)}</head>`);
+  const files = new Map([['index.html', html]]);
+  for (const { path, text } of outputFiles) {
+    const name = basename(path);
+    // main.css already includes the styles of every chunk.
+    if (name.endsWith('.js') || name === 'main.css') files.set(name, text);
+  }
+  return files;
+}

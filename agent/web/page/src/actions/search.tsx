@@ -1,0 +1,2 @@
+import { toast } from '../ui';
+export const openSearch = () => toast('Search');
