@@ -32,7 +32,11 @@ function hasRight(owner: string, ...others: string[]): boolean {
 }
 
 /** Whether to request an owner's logs, job files and backups. Each denied request would go into the audit log. */
-export const mayRead = (owner: string) => hasRight(owner, 'read.jobs');
+export function mayRead(owner: string): boolean {
+  // A read-only user sees every job, whereas `covey ui --read-only` adds no right.
+  const isReadOnlyUser = Boolean(latest?.read_only && latest.browser);
+  return isReadOnlyUser || hasRight(owner, 'read.jobs');
+}
 
 /** Whether the user may change an owner's jobs and stacks. Without an owner: nodes, users and the cell. */
 export function mayChange(owner?: string): boolean {

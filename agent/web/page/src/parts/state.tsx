@@ -206,14 +206,20 @@ export function Meter({ used, whole, reserved, requested }: MeterProps) {
   );
 }
 
-/** A bar with the words "163 MiB of 512 MiB limit". `of` is the last word. */
-export function Gauge({ resource, of, ...meter }: MeterProps & { resource: Resource; of?: string }) {
+const OWNERS = { limit: '', node: "a node's", cell: "the cell's" };
+
+/** A bar with words such as "163 MiB of 512 MiB limit". `of` says what `whole` is. */
+export function Gauge({
+  resource,
+  of,
+  ...meter
+}: MeterProps & { resource: Resource; of?: keyof typeof OWNERS }) {
   return (
     <div class="gauge">
       <span>
         {shortAmount(resource, meter.used)}{' '}
         <span class="faint">
-          of {amount(resource, meter.whole)} {of}
+          of {of && OWNERS[of]} {amount(resource, meter.whole)} {of === 'limit' && of}
         </span>
       </span>
       <Meter {...meter} />
