@@ -7,10 +7,10 @@ use model::error::{ErrorCode, Refusal};
 
 use crate::connection::Tls;
 
-/// The hash allows the inline script of `page/index.html`.
-const POLICY: &str = "default-src 'none'; \
-                      script-src 'self' 'sha256-zMy/2LD//NDfX2uIR8w96HZ5wMRfMrccXqHGo+0Q63g='; \
-                      style-src 'self'; connect-src 'self'; img-src data:; \
+/// Styles may be inline, because the editor and the terminal generate theirs. They cannot load anything from other
+/// sites. `connect-src 'self'` includes WebSockets to the page's own host and port.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; \
+                      connect-src 'self'; img-src data:; \
                       frame-ancestors 'none'; base-uri 'none'; form-action 'none'";
 
 /// Where a server listens.

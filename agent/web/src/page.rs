@@ -1,4 +1,5 @@
-//! The files of `page/`. Each is compressed once, when it is first requested.
+//! The files of `page/dist`, or a placeholder if the page has not been built. Each file is compressed once, when
+//! it is first requested.
 
 use std::{env, fs, io::Write, sync::OnceLock};
 
@@ -47,7 +48,7 @@ fn respond(name: &str, caching: &'static str, request: &HeaderMap) -> Option<Res
         "index.html" => text.replace("\"./", &format!("\"/static/{BUILD}/")),
         _ => text.to_owned(),
     };
-    // This lets developers edit the page without rebuilding.
+    // This lets the browser tests try a new `page/dist` without compiling the binary again.
     if cfg!(debug_assertions)
         && !name.contains("..")
         && let Ok(dir) = env::var("COVEY_PAGE_DIR")

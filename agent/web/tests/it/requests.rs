@@ -1,9 +1,13 @@
 //! Keys, other sites, and wrong requests.
 
+use std::{fs, path::Path};
+
 use api::http::NewKey;
 use serde_json::json;
 
 use crate::support::{FULL, Site, ann};
+
+const DIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/page/dist");
 
 #[tokio::test]
 async fn wrong_and_foreign_requests_never_reach_the_agent() {
@@ -96,12 +100,24 @@ async fn the_files_of_the_page_are_compressed_and_belong_to_one_build() {
     let index = site.send("GET /\nAuthorization:\nSec-Fetch-Site: cross-site", "").await;
     assert!(index.head.contains("cache-control: no-cache"), "{}", index.head);
     let index = String::from_utf8(index.bytes().await).unwrap();
-    let path = index.split('"').find(|text| text.ends_with("/main.js")).unwrap();
+    let Some(path) = index.split('"').find(|text| text.ends_with(".js")) else {
+        assert!(!Path::new(DIST).join("index.html").exists(), "the page has no script: {index}");
+        assert!(index.contains("make build"), "{index}");
+        return;
+    };
+    let (_, name) = path.rsplit_once('/').unwrap();
     let script = site.send(&format!("GET {path}\nAccept-Encoding: br, gzip"), "").await;
     assert!(script.head.contains("immutable") && script.head.contains("text/javascript"), "{}", script.head);
     let text = std::io::read_to_string(flate2::read::GzDecoder::new(&script.bytes().await[..])).unwrap();
-    assert_eq!(text, include_str!("../../page/main.js"));
-    assert_eq!(site.status("GET /static/older/main.js").await, 404);
+    assert_eq!(text, fs::read_to_string(Path::new(DIST).join(name)).unwrap());
+    assert_eq!(site.status(&format!("GET /static/older/{name}")).await, 404);
+}
+
+#[tokio::test]
+async fn the_page_may_run_only_its_own_script_files() {
+    let site = Site::start(FULL).await;
+    let index = site.send("GET /", "").await;
+    assert!(index.head.contains("default-src 'none'; script-src 'self';"), "{}", index.head);
 }
 
 #[tokio::test]
