@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod attach;
+mod openapi;
 mod proxy;
 mod requests;
 mod routes;
