@@ -58,7 +58,7 @@ def broken_links():
 def sources():
     """The files that may cite a rule, relative to the repository."""
     for directory, children, names in os.walk(ROOT):
-        children[:] = [child for child in children if child != "target" and not child.startswith(".")]
+        children[:] = [child for child in children if child not in ("target", "node_modules") and not child.startswith(".")]
         yield from (Path(directory, name).relative_to(ROOT) for name in names if name.endswith((".rs", ".txt", ".md")))
 
 

@@ -76,8 +76,19 @@ fn commands_in_sentences_and_tables_exist() {
 
 const SEARCHED: [&str; 8] = ["README.md", "agent", "cli", "docs", "examples", "gossip", "oci", "placement"];
 /// Tests, generated files, and the code that accepts the short forms.
-const SKIPPED: [&str; 8] =
-    ["tests", "tests.rs", "fuzz", "target", "book", "book.rs", "commands.md", "short_forms.rs"];
+const SKIPPED: [&str; 11] = [
+    "tests",
+    "tests.rs",
+    "fuzz",
+    "target",
+    "node_modules",
+    "dist",
+    "schema.d.ts",
+    "book",
+    "book.rs",
+    "commands.md",
+    "short_forms.rs",
+];
 /// After these, "covey" is part of a noun or a path, as in "a covey token".
 const BEFORE_NOUNS: [&str; 5] = [" a ", "A ", " the ", " other ", "/"];
 /// The name of a channel of the page.
@@ -168,7 +179,10 @@ fn commands_in_messages_and_the_book_exist_and_have_one_spelling() {
         }
         if file.is_dir() {
             pending.extend(fs::read_dir(&file).unwrap().map(|entry| entry.unwrap().path()));
-        } else if file.extension().is_some_and(|end| end == "rs" || end == "js" || end == "md") {
+        } else if file
+            .extension()
+            .is_some_and(|end| ["rs", "ts", "tsx", "md"].iter().any(|known| end == *known))
+        {
             let found = faults(&covey, &visible_text(&file));
             wrong.extend(found.iter().map(|why| format!("{}: {why}", file.display())));
         }
