@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build client check-clients dist deb release test-deb test test-programs test-slow test-cgroup-v2 test-firewalls test-vm test-arm week demo book picture plot chart recording bench experiments sim soak fuzz fresh long fmt lint
+.PHONY: help page build client check-clients dist deb release test-deb test test-programs test-slow test-cgroup-v2 test-firewalls test-vm test-arm week demo book picture plot chart recording bench experiments sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -33,6 +33,7 @@ help:
 	  'make demo [KEEP=1]              watch an application on three simulated machines; KEEP lets you explore afterwards' \
 	  'make test                       install missing packages, and run the tests' \
 	  'make build                      build the optimised target/release/covey and covey-lab' \
+	  'make page                       build only the web page, which the other targets embed in the binary' \
 	  'make deb [ARCH=amd64|arm64]     build a small and reproducible binary, and its package in target/debian' \
 	  'make release                    build the binaries, packages, checksums and signatures in target/dist/release' \
 	  'make client                     build only the client, as target/release/covey-client' \
@@ -61,7 +62,34 @@ help:
 
 BENCHES := submit idle logs history render nomad-1 nomad-5 nomad-faults kubernetes compose sizing names mesh flood pull backup beside disk hog reclaimed forecast scaling placement packing submissions scale
 
-build:
+# agent/web/build.rs embeds $(PAGE)/dist. Files there keep their times if they are unchanged, so a stamp records the last build.
+PAGE        := agent/web/page
+NPM         := npm --prefix $(PAGE) --no-update-notifier
+NPM_STAMP   := $(PAGE)/node_modules/.package-lock.json
+PAGE_STAMP  := $(PAGE)/node_modules/.built
+# The directories are listed too, because their times show that a file was deleted.
+PAGE_INPUTS := agent/web/openapi.json $(wildcard $(PAGE)/*.json $(PAGE)/*.mjs $(PAGE)/*.html) $(shell find $(PAGE)/src)
+MAKE_PAGE   := $(MAKE) --no-print-directory page
+
+page: $(PAGE_STAMP)
+	@:
+
+$(NPM_STAMP): $(PAGE)/package-lock.json
+	$(needs) page
+	@echo "installing the page's npm packages"
+	@$(NPM) ci --include=dev --ignore-scripts --no-audit --no-fund --loglevel=error >/dev/null
+
+$(PAGE_STAMP): $(NPM_STAMP) $(PAGE_INPUTS)
+	$(needs) page
+	@echo "building the page"
+	@$(NPM) run --silent build
+	@touch $@
+
+ifeq ($(wildcard $(PAGE)/dist/index.html),)
+.PHONY: $(PAGE_STAMP)
+endif
+
+build: page
 	$(needs) build
 	cargo build --release --locked --package covey --package covey-hello --package test-vms $(PROGRAMS:%=--bin %)
 	@mkdir -p $(dir $(COVEY))
@@ -72,8 +100,8 @@ build:
 	  cp $(BUILT)/$$program $(dir $(COVEY)); \
 	done
 
-# Needs only Rust and a C compiler, and also works on macOS.
-client:
+# Needs only Rust, a C compiler and Node.js, and also works on macOS.
+client: page
 	cargo build --release --locked --package covey-client
 	@mkdir -p $(dir $(COVEY))
 	@install $(TARGET_DIR)/$$(rustc --print host-tuple)/release/covey-client $(dir $(COVEY))
@@ -86,7 +114,7 @@ ARCH  ?= $(NATIVE)
 CROSS  = $(filter-out $(NATIVE),$(ARCH))
 
 # The binary of the packages, target/dist/covey-ARCH.
-dist:
+dist: page
 	$(needs) build
 	$(if $(CROSS),test-vms/scripts/cross) packaging/build $(ARCH)
 
@@ -114,7 +142,7 @@ test-deb: deb
 	$(if $(AGAIN),packaging/reproduce $(ARCH))
 
 # The programs that tests run, and the tests themselves.
-test-programs:
+test-programs: page
 	$(needs) test
 	$(needs) build
 	cargo build --locked --workspace --tests --example shim --example responder --example mesh_process --example mirror_process
@@ -164,6 +192,9 @@ test-arm:
 demo:
 	$(needs) demo
 	$(needs) build
+# covey-lab does not contain the page, so it compiles while Node.js is installed. The pipe carries no data: it runs both commands
+# at once, and fails if either fails.
+	@$(MAKE_PAGE) >&2 | cargo build --locked --workspace --bin covey-lab
 	cargo build --locked --workspace $(PROGRAMS:%=--bin %)
 	@$(AS_ROOT) env COVEY=$(QUICK)/covey test-vms/demo/three-nodes $(if $(filter 1,$(KEEP)),--keep)
 
@@ -252,11 +283,14 @@ fuzz:
 	$(needs) fuzz
 	@test-vms/scripts/fuzz $(SECONDS) $(FUZZERS)
 
-fmt:
+fmt: $(NPM_STAMP)
 	cargo fmt --all
+	$(NPM) run --silent format
 
-lint: # the same checks as in .ci/run
+# The same checks as in .ci/run. Building the page checks its types.
+lint: page
 	$(needs) build
+	$(NPM) run --silent lint
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets --quiet -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet
