@@ -60,6 +60,13 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install
+      # The job for Linux checks the types.
+      - name: Build the page
+        working-directory: agent/web/page
+        run: |
+          npm ci --ignore-scripts
+          npm run types
+          npm run build -- --no-check
       - run: cargo test --locked --package covey-client
       - run: cargo build --locked --profile dist --package covey-client
       - run: cp target/*/dist/covey-client${{ matrix.suffix }} ${{ matrix.file }}
@@ -85,6 +92,8 @@ jobs:
         run: |
           test-vms/scripts/needs release
           test-vms/scripts/needs sign
+      - name: Install the page's packages, for their licence texts
+        run: npm ci --prefix agent/web/page --omit=dev --ignore-scripts
       - uses: actions/download-artifact@v4
         with:
           path: target/dist
