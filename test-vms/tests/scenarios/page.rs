@@ -1,4 +1,4 @@
-//! The page in a real browser. The tests are in `test-vms/page/tests.py`, and share one cell.
+//! The page in a real browser. The tests are in `test-vms/page`.
 
 use crate::scenarios::fixture::Cell;
 
@@ -31,4 +31,16 @@ fn the_page_deploys_and_edits_a_stack() {
     tests.env("LAB", cell.name()).env("COVEY_LAB", env!("CARGO_BIN_EXE_covey-lab"));
     tests.env("SLOW_PAGE_TESTS", "1").arg("Step2Editing");
     assert!(tests.status().unwrap().success());
+}
+
+#[testing::needs(root, tools)]
+#[test]
+#[ignore = "slow: run by make long"]
+fn a_team_lives_a_week_on_the_page() {
+    // This downloads the Caddy that the script's lab uses.
+    test_vms::programs::domains::caddy_image().unwrap();
+    let mut week = test_vms::programs::browser::script("week.py").unwrap();
+    week.env("DEBIAN_ROOT", test_vms::debian::bookworm().unwrap());
+    week.env("COVEY_LAB", env!("CARGO_BIN_EXE_covey-lab")).env_remove("LAB");
+    assert!(week.status().unwrap().success());
 }
