@@ -119,6 +119,15 @@ export function del(route: string, input?: AnyInput) {
   return change('DELETE', route, input);
 }
 
+/** A POST that changes nothing, such as a plan. Unlike `post`, it leaves the id of an undecided change alone. */
+export function ask<R extends Route<'post'>>(
+  route: R,
+  ...input: Argument<Input<'post', R> & Options>
+): Promise<Answer<'post', R>>;
+export function ask(route: string, input?: AnyInput) {
+  return send('POST', fill(route, input), input);
+}
+
 /** Asks what a POST would do, with `dry_run`. */
 export function preview<R extends Route<'post', 'dry-run'>>(
   route: R,
