@@ -17,6 +17,10 @@ export type Query = Record<string, Scalar | Scalar[] | null | undefined>;
 /** Documents have a job's name in `job` or in `name`. */
 export type JobName = { owner: string } & ({ job: string } | { name: string });
 export type TaskName = JobName & { index: number | string };
+export type TaskPath = { owner: string; job: string; index: number };
+
+/** The parameters that name a task in a route. */
+export const taskPath = ({ owner, job, index }: TaskPath) => ({ owner, name: job, index });
 
 /** The pages of the top bar. `key` follows `g`. */
 export const PAGES = [

@@ -15,11 +15,20 @@ function quoted(word: string): string {
 /** A command that is safe to paste into a shell. */
 export const covey = (...words: (string | number)[]) => ['covey', ...words.map(String).map(quoted)].join(' ');
 
+const QUOTED = /'([^']*)'|"((?:\\.|[^"\\])*)"|\\(.)/g;
+const WORD = new RegExp(`(?:${QUOTED.source}|\\S)+`, 'g');
+
+function unquoted(_: string, single?: string, double?: string, escaped?: string): string {
+  return single ?? escaped ?? double?.replace(/\\(["\\$`])/g, '$1') ?? '';
+}
+
 /** The words of a command, as a shell splits them. */
 export function wordsOf(text: string): string[] {
-  const words = text.match(/(?:'[^']*'|"[^"]*"|\\.|\S)+/g) ?? [];
-  return words.map((word) => word.replace(/'([^']*)'|"([^"]*)"|\\(.)/g, '$1$2$3'));
+  return (text.match(WORD) ?? []).map((word) => word.replace(QUOTED, unquoted));
 }
+
+/** The parts of a command that are neither quoted nor escaped. */
+export const outsideQuotes = (text: string) => text.replace(QUOTED, '');
 
 export function byName<Item extends { name: string }>(items: Item[]): Item[] {
   return items.toSorted((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
