@@ -270,3 +270,6 @@ export function NodeGauge({ resource, node }: { resource: Resource; node: Schema
     />
   );
 }
+
+/** Whether an update has not ended. */
+export const isOpen = (update: { state: string }) => update.state !== 'done' && update.state !== 'back';

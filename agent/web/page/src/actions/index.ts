@@ -1,0 +1,2 @@
+// What views use to change the cell.
+export { ActionButton, openChange } from './change';
