@@ -24,7 +24,7 @@ export const sessionState = new Observable<SessionState>({ phase: 'opening' });
 let latest: Session | null = null;
 
 export const currentUser = () => latest?.user ?? '';
-export const isAdmin = () => latest !== null && latest.is_admin !== false;
+export const isAdmin = () => latest?.is_admin ?? false;
 
 function hasRight(owner: string, ...others: string[]): boolean {
   const rights = [`jobs:${owner}`, 'admin.jobs', ...others];
@@ -33,9 +33,7 @@ function hasRight(owner: string, ...others: string[]): boolean {
 
 /** Whether to request an owner's logs, job files and backups. Each denied request would go into the audit log. */
 export function mayRead(owner: string): boolean {
-  // A read-only user sees every job, whereas `covey ui --read-only` adds no right.
-  const isReadOnlyUser = Boolean(latest?.read_only && latest.browser);
-  return isReadOnlyUser || hasRight(owner, 'read.jobs');
+  return hasRight(owner, 'read.jobs');
 }
 
 /** Whether the user may change an owner's jobs and stacks. Without an owner: nodes, users and the cell. */

@@ -2,6 +2,7 @@
 import { Fragment } from 'preact';
 import { PAGES, link, navigate } from '../lib/address';
 import { isUtc } from '../lib/clock';
+import { Observable } from '../lib/observable';
 import { LoadFailure } from './boundary';
 import { InfoDialog, isDialogOpen, openDialog } from './dialog';
 import { moveSelection, selectedRow } from './table';
@@ -56,15 +57,22 @@ function copyCommand() {
   if (text) copy(text);
 }
 
+/** `light` or `dark`, or empty to follow the system. */
+export const theme = new Observable(localStorage.getItem('theme') ?? '');
+
 export function applyTheme() {
-  document.documentElement.dataset.theme = localStorage.getItem('theme') ?? '';
+  document.documentElement.dataset.theme = theme.value;
+}
+
+export function setTheme(chosen: string) {
+  localStorage.setItem('theme', chosen);
+  theme.set(chosen);
+  applyTheme();
 }
 
 export function switchTheme() {
   const preferred = matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light';
-  const present = localStorage.getItem('theme') ?? preferred;
-  localStorage.setItem('theme', present === 'dark' ? 'light' : 'dark');
-  applyTheme();
+  setTheme((theme.value || preferred) === 'dark' ? 'light' : 'dark');
 }
 
 export function switchZone() {

@@ -1,2 +1,0 @@
-import { Title } from '../ui';
-export default () => <Title heading="users" />;
