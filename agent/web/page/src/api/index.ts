@@ -1,5 +1,5 @@
 // What views use of the agent's API.
-export { bearerKey, del, get, post, preview, request, urlOf } from './client';
+export { ask, bearerKey, del, get, post, preview, request, urlOf } from './client';
 export { ApiError, UNREACHABLE, nullIf, refusalOf } from './error';
 export { currentUser, isAdmin, mayChange, mayRead, signOut, useSession } from './session';
 export {
@@ -9,6 +9,7 @@ export {
   useLive,
   useObstacle,
   usePolled,
+  usePolledAll,
   useSummary,
   useSummaryPart,
 } from './store';

@@ -222,6 +222,19 @@ export function usePolled(route: string, input?: (AnyInput & Polling) | null) {
   return useEntry(input === null ? null : fill(route, input), reader);
 }
 
+/** Like `usePolled`, for several inputs. */
+export function usePolledAll<R extends Route<'get'>>(
+  route: R,
+  inputs: Input<'get', R>[],
+  intervalMs?: number,
+): Loaded<Answer<'get', R>>[];
+export function usePolledAll(route: string, inputs: AnyInput[], intervalMs = POLL_INTERVAL_MS) {
+  return useEntries(
+    inputs.map((input) => fill(route, input)),
+    { intervalMs },
+  );
+}
+
 type FollowedRoute = Route<'get', 'text/event-stream'>;
 
 /**

@@ -136,7 +136,9 @@ class Leader {
     for (const path of this.ids.keys()) {
       if (!all.has(path)) this.ids.delete(path);
     }
-    this.paths = [...all];
+    // If there are too many, logs and events are left out, because their readers can poll instead.
+    const isFollowed = (path: string) => Number(path.includes('follow=true'));
+    this.paths = [...all].sort((a, b) => isFollowed(a) - isFollowed(b));
     this.reconnect(0);
   }
 
