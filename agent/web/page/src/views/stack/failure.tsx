@@ -85,6 +85,8 @@ export function FailedCommit({ stack }: { stack: Stack }) {
   });
   if (!following?.failed || following.tried?.outcome === 'running') return null;
   const { commit, text, at_ms } = following.failed;
+  // The failed release tells the same story.
+  if (stack.release.failure && stack.release.commit === commit) return null;
   const [cause, ...output] = printable(text).split(OUTPUT_HEADING);
   const canChange = mayChange(stack.owner);
   const asksForVariables = canChange && missing.length > 0;

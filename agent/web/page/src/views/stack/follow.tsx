@@ -1,4 +1,5 @@
 // The form that lets a stack follow a git branch.
+import type { ComponentChildren } from 'preact';
 import { useState } from 'preact/hooks';
 import { type Schema, currentUser, post, refusalOf, usePolled } from '../../api';
 import { link, navigate } from '../../lib/address';
@@ -84,9 +85,11 @@ interface FollowFormProps {
   stack?: StackName;
   /** The present settings. */
   following?: Following | null;
+  /** Further buttons. */
+  buttons?: ComponentChildren;
 }
 
-export function FollowForm({ stack, following }: FollowFormProps) {
+export function FollowForm({ stack, following, buttons }: FollowFormProps) {
   // This is no draft, because the URL may contain a token.
   const [fields, setFields] = useState(() => fieldsOf(following));
   const bind = <Key extends keyof Fields>(key: Key) => ({
@@ -110,6 +113,7 @@ export function FollowForm({ stack, following }: FollowFormProps) {
       <Form
         submit={following ? 'Save' : 'Follow the repository'}
         disabled={isTaken}
+        buttons={buttons}
         onSubmit={() => confirmingDeletion(path.name, follow)}
       >
         <TextInput

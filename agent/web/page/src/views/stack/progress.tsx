@@ -58,8 +58,8 @@ function Rehearsal({ owner, rehearsal }: { owner: string; rehearsal: Schema<'Reh
           <JobLine
             key={job.name}
             name={serviceName(rehearsal.stack, job.name)}
-            state={jobLook(job)}
-            text={job.reason ?? capital(jobLook(job))}
+            state={job.state}
+            text={job.reason ?? capital(job.state)}
           />
         ))}
       </ul>

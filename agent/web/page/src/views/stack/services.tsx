@@ -121,12 +121,14 @@ function Row({ stack, service }: { stack: Stack; service: Service }) {
       </div>
       <span class={isCalm ? 'word soft' : `word ${tone}`}>{look}</span>
       <span class="ready">
-        <Strip counts={service.conditions} />
         {!hasEnded(service) && (
-          <span>
-            {grouped(service.ready)}
-            <span class="faint">/{grouped(service.count)}</span>
-          </span>
+          <>
+            <Strip counts={service.conditions} />
+            <span>
+              {grouped(service.ready)}
+              <span class="faint">/{grouped(service.count)}</span>
+            </span>
+          </>
         )}
       </span>
       {service.running > 0 && <Usage service={service} />}

@@ -59,8 +59,16 @@ function Repository({ stack }: { stack: Stack }) {
             ? 'The cell builds and releases each new commit of this branch.'
             : 'The cell can build and release each new commit of a branch. Its Compose file then replaces the present one.'}
         </p>
-        <FollowForm key={following?.source.url} stack={pathTo(stack)} following={following} />
-        {following && <Button onClick={() => openDialog(<Unfollow stack={stack} />)}>Stop following</Button>}
+        <FollowForm
+          key={following?.source.url}
+          stack={pathTo(stack)}
+          following={following}
+          buttons={
+            following && (
+              <Button onClick={() => openDialog(<Unfollow stack={stack} />)}>Stop following</Button>
+            )
+          }
+        />
       </div>
     </Section>
   );
