@@ -69,8 +69,8 @@ export function Fixes({ fixes, max, fallbacks, extra }: FixesProps) {
         <div key={fix.command + fix.text} class="remedy">
           {fix.lead && <LeadButton lead={fix.lead} isMain={fix === first} remark={fix.text} />}
           {spare && fix === shown[0] && <LeadButton lead={spare} isMain />}
-          {fix.command && <Command text={fix.command} />}
           <small>{withCode(fix.text)}</small>
+          {fix.command && <Command text={fix.command} />}
         </div>
       ))}
       {(further || (spare && shown.length === 0)) && (

@@ -3,7 +3,7 @@ import { type Schema, currentUser, mayChange, mayRead } from '../api';
 import { link } from '../lib/address';
 import type { Subject } from '../lib/events';
 import { stepsOf } from './commands';
-import { type Target, commandsOf, isNodeName, targetOf } from './words';
+import { type Target, commandsOf, isNodeName, isPlaceholder, targetOf } from './words';
 
 export type Lead =
   | { to: 'change'; command: string }
@@ -95,7 +95,8 @@ function leadOfSecret(command: string): Lead | null {
 
 /** Null if the command needs a shell, or the user may not run it. `stacks` is from `stackNames`. */
 export function leadOf(command: string, stacks: string[]): Lead | null {
-  if (stepsOf(command)) return { to: 'change', command };
+  const steps = stepsOf(command);
+  if (steps?.every((step) => step.prepare || step.args.some(isPlaceholder))) return { to: 'change', command };
   const [words, ...others] = commandsOf(command) ?? [];
   if (!words) return leadOfSecret(command);
   if (others.length > 0) return null;

@@ -11,7 +11,8 @@ const EXCLUDED_KEYS = ['env', 'files', 'override'];
 
 export function settingOf(argument: string): Setting | null {
   const found = /^([a-z][a-z_]*(?:\.[a-z][a-z_]*)*)=(.+)$/.exec(argument);
-  if (!found) return null;
+  // A value in capitals is most likely a placeholder.
+  if (!found || /^[A-Z_]+$/.test(found[2])) return null;
   const keys = found[1].split('.');
   const value = parseValue(found[2]);
   return value === undefined || keys.some((key) => EXCLUDED_KEYS.includes(key)) ? null : { keys, value };

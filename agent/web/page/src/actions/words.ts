@@ -5,6 +5,7 @@ import { currentUser } from '../api';
 const WORD = /(?:[\w@%+=:,./-]|'[ -&(-~]*'|\\')+/g;
 const NAME = '[a-z][a-z0-9-]*';
 const TARGET = new RegExp(`^(?:(job|stack):)?(?:(${NAME})/)?(${NAME}(?:\\.\\d+)?)(?:/(\\d{1,9}))?$`);
+const PLACEHOLDER = /(^|=)(ADDRESS(ES)?|AMOUNT|DURATION|FILE|IMAGE|KEY|NAME|NODE|SIZE|URL|USER|VALUE)$/;
 
 /** The commands of a line that joins them with `&&`, each as its words after `covey`. Null for any other line. */
 export function commandsOf(line: string): string[][] | null {
@@ -19,7 +20,7 @@ export function commandsOf(line: string): string[][] | null {
 }
 
 /** Whether the user has to replace the word, as in `task.memory=SIZE`. */
-export const isPlaceholder = (word: string) => /(^|=)[A-Z_]{3,}$/.test(word);
+export const isPlaceholder = (word: string) => PLACEHOLDER.test(word);
 
 export const isNodeName = (word = '') => /^[a-z][a-z0-9-]*$/i.test(word) && !isPlaceholder(word);
 

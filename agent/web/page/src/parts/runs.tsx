@@ -70,7 +70,7 @@ function Ribbon({ runs, now }: { runs: Run[]; now: number }) {
   );
 }
 
-export function Runs(props: RunsProps) {
+export function RunSection(props: RunsProps) {
   const now = useNow();
   const runs = runsOf(props, now);
   if (runs.length === 0) return null;
