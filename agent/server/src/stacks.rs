@@ -60,6 +60,16 @@ impl Members {
         Members { jobs, waiting }
     }
 
+    fn without_release(self, ledger: &Ledger, key: &StackKey) -> StackDetails {
+        StackDetails {
+            name: key.name.clone(),
+            owner: key.owner.clone(),
+            git: following::shown(ledger, key),
+            jobs: self.jobs,
+            ..StackDetails::default()
+        }
+    }
+
     /// Describes the stack with the release `number`, or else with its latest one.
     fn into_details(
         self,
@@ -68,11 +78,9 @@ impl Members {
         key: &StackKey,
         number: Option<u64>,
     ) -> Result<StackDetails, Refusal> {
-        let Members { jobs, mut waiting } = self;
-        let git = following::shown(&seen.ledger, key);
-        let is_followed = git.following.is_some();
-        let details =
-            StackDetails { name: key.name.clone(), owner: key.owner.clone(), git, ..StackDetails::default() };
+        let mut waiting = self.waiting.clone();
+        let details = self.without_release(&seen.ledger, key);
+        let is_followed = details.git.following.is_some();
         let stack = match readable_stack(&seen.ledger, reader, key) {
             Err(why) if why.code == ErrorCode::NotFound && is_followed && number.is_none() => {
                 return Ok(details);
@@ -89,7 +97,6 @@ impl Members {
             release: describe(release, key, reader),
             last_done: stack.last_done().map(|done| done.number),
             tags: tags::describe(&seen.ledger, key),
-            jobs,
             waiting,
             ..details
         })
@@ -160,8 +167,14 @@ impl ReadHandler for calls::SummarizeStack {
         let reader = cx.stamp.principal.clone();
         Query::from_survey(move |view| {
             let ledger = &view.seen.ledger;
-            let details =
-                Members::new(view.core, ledger, &key).into_details(view.seen, &reader, &key, None)?;
+            let members = Members::new(view.core, ledger, &key);
+            // Jobs that only share the stack's label have no release, and neither do those of covey 2.0.0.
+            let is_unreleased = !members.jobs.is_empty()
+                && readable_stack(ledger, &reader, &key).is_err_and(|why| why.code != ErrorCode::Denied);
+            let details = match is_unreleased {
+                true => members.without_release(ledger, &key),
+                false => members.into_details(view.seen, &reader, &key, None)?,
+            };
             let mut overview = view.survey.stack(view.core, view.seen, details, view.may_read);
             let releases = ledger.stacks.get(&key).into_iter().flat_map(|stack| stack.releases.iter().rev());
             overview.releases = releases.map(|release| describe(release, &key, &reader)).collect();
