@@ -386,7 +386,7 @@ impl JobDetails {
     /// Fails with `conflict` if the job has ended or is a scheduled run, and with `denied` if the response
     /// does not include the document.
     pub fn check_settable(&self, name: &str, user: &str, again: bool) -> Result<(), Refusal> {
-        let base = model::ids::base_name(name);
+        let base = base_name(name);
         if base != name {
             let hint = format!("`covey set {base}` changes later runs, `covey stop {name}` ends this one");
             return Err(Refusal::conflict(format_args!("{name} is a run of a schedule"), &hint));
