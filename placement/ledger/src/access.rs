@@ -365,6 +365,7 @@ impl Ledger {
         match (named.next(), named.next()) {
             (Some(at), None) if logins.len() > 1 || logins[at].browser.is_some() => {
                 logins.remove(at);
+                self.cancel_own_link(principal);
                 Ok(CHANGED)
             }
             (Some(_), None) => {

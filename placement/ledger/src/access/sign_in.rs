@@ -75,7 +75,11 @@ impl Ledger {
                 let Some(record) = self.principals.get_mut(user) else { return Ok(UNCHANGED) };
                 let count = record.logins.len();
                 record.logins.retain(|known| known.browser.is_none() || known.key != *login);
-                Ok(Answer::done(record.logins.len() < count))
+                if record.logins.len() == count {
+                    return Ok(UNCHANGED);
+                }
+                self.cancel_own_link(user);
+                Ok(CHANGED)
             }
         }
     }
@@ -147,6 +151,15 @@ impl Ledger {
         record.logins.push(Login { key: login_key(key_hash), at_ms: at.ms, browser: Some(label.into()) });
         self.tokens.remove(link_hash);
         Ok(CHANGED)
+    }
+
+    /// Cancels the unused link that a user has made for themselves. Whoever has stolen one of their logins could
+    /// otherwise keep a link ready, and return after that login is revoked.
+    pub(super) fn cancel_own_link(&mut self, user: &Principal) {
+        self.tokens.retain(|_, token| {
+            let is_own = token.by.as_ref() == Some(user) && token.name.as_ref() == Some(&user.0);
+            !(token.is_link && is_own)
+        });
     }
 
     /// Signs out every browser, and cancels the unused links.

@@ -98,6 +98,24 @@ fn removing_a_user_ends_their_browsers_and_their_link() {
 }
 
 #[test]
+fn revoking_a_browser_cancels_the_users_own_link_but_not_that_of_an_admin() {
+    let login = format!("{}:browser", hash(9));
+    let sign_out = Command::SignIn { user: user("ann"), step: SignInStep::SignOut { login } };
+    let remove_login = Command::RemoveUser { principal: user("ann"), login: Some(hash(9)) };
+    for revoke in [sign_out, remove_login] {
+        for (maker, survives) in [("ann", false), ("ops", true)] {
+            let mut world = upgraded();
+            world.entry(link("ann", 1));
+            world.entry(redeem("ann", 1, 9));
+            world.entry(link("ann", 2));
+            world.ledger.tokens.get_mut(&hash(2)).unwrap().by = Some(user(maker));
+            world.entry(revoke.clone());
+            assert_eq!(world.ledger.user_of_link(&hash(2), 0).is_some(), survives, "{maker}");
+        }
+    }
+}
+
+#[test]
 fn new_browsers_displace_old_ones_but_no_login() {
     let mut world = upgraded();
     for number in 0..120 {
