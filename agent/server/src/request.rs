@@ -4,6 +4,7 @@
 mod api_tokens;
 pub mod audit;
 pub(crate) mod authorization;
+pub(crate) mod catch_up;
 pub(crate) mod change;
 pub(crate) mod connection;
 pub(crate) mod context;

@@ -21,7 +21,7 @@ use crate::{
     https::Site,
     nodes::Nodes,
     observe::{cell_history::Queries, metrics::Exporter, sql::Statements},
-    request::{context::Common, limits::Intake, pace::Pace},
+    request::{catch_up::SharedCatchUp, context::Common, limits::Intake, pace::Pace},
     storage::images::store::Uploads,
     tasks::{Tasks, endpoints::Directory},
 };
@@ -50,6 +50,8 @@ pub struct Server {
     /// The same for admins, so that tenants cannot take their memory.
     pub(crate) admin_intake: Intake,
     pub(crate) pace: Pace,
+    /// Updates the ledger for the requests with an unknown link or browser key.
+    pub(crate) credential_catch_up: SharedCatchUp,
     pub(crate) audit: Audit,
     /// The HTTPS site, or `None` if this node has no HTTPS port.
     pub(crate) https: Option<Site>,
@@ -81,6 +83,7 @@ impl Server {
             intake: Intake::default(),
             admin_intake: Intake::default(),
             pace: Pace::default(),
+            credential_catch_up: SharedCatchUp::default(),
             copies: Copies {
                 common: common.clone(),
                 backups: control.backups.clone(),

@@ -3,7 +3,6 @@
 use std::{io::Cursor, os::fd::AsRawFd, sync::Arc};
 
 use agent_control::errors::{invalid, no_quorum};
-use agent_member::cell::Cell;
 use api::{Reply, Request};
 use futures_util::{
     StreamExt,
@@ -93,7 +92,7 @@ impl Backend for Agent {
         let hash = Token::hash(code);
         let find = move |ledger: &Ledger| ledger.user_of_link(&hash, host::clock::now().wall_ms);
         let unknown = "this link was used before, was replaced by a newer one, or has expired";
-        Box::pin(find_credential(self.0.common.cell.clone(), find, unknown))
+        Box::pin(find_credential(self.0.clone(), find, unknown))
     }
 
     fn browser(&self, key: &str) -> BoxFuture<'static, Result<BrowserLogin, Refusal>> {
@@ -104,7 +103,7 @@ impl Backend for Agent {
             Some(BrowserLogin { caller, id: short_hash(&login.key), signed_in_ms: login.at_ms })
         };
         let unknown = "this browser was signed out, or its sign-in has expired";
-        Box::pin(find_credential(self.0.common.cell.clone(), find, unknown))
+        Box::pin(find_credential(self.0.clone(), find, unknown))
     }
 
     fn metrics(
@@ -119,14 +118,15 @@ impl Backend for Agent {
 /// Looks for a link or a browser in this node's ledger. It may have just been created through another node, and
 /// `unauthenticated` makes the page forget its key, so that error needs a ledger that has caught up.
 async fn find_credential<T>(
-    cell: Cell,
+    server: Arc<Server>,
     find: impl Fn(&Ledger) -> Option<T>,
     unknown: &'static str,
 ) -> Result<T, Refusal> {
+    let cell = &server.common.cell;
     if let Some(found) = find(&cell.state()) {
         return Ok(found);
     }
-    cell.catch_up().await;
+    server.credential_catch_up.share(cell.catch_up()).await;
     let has_placer = cell.placer().is_some_and(|placer| placer == cell.me() || cell.peers.is_alive(placer));
     let hint = "get a new link with `covey ui --link`, or ask an admin to run `covey user add NAME`";
     match find(&cell.state()) {
