@@ -177,7 +177,7 @@ impl Client {
         of_browser.or_else(|| self.key.as_ref().map(|(_, key)| key.created_ms()))
     }
 
-    /// Guards whatever admits a node or an admin, so that a page that was left open cannot give lasting access.
+    /// Guards whatever admits a node or an admin, so that a page that was left open does not hand out such tokens.
     pub(crate) fn check_recent_sign_in(&self, what: &str) -> Result<(), Refusal> {
         let is_recent = |time_ms: u64| time_ms.abs_diff((self.keys.now_ms)()) < RECENT_SIGN_IN_MS;
         if !self.is_page() || self.signed_in_ms().is_some_and(is_recent) {
