@@ -146,7 +146,7 @@ pub(super) fn changes() -> Vec<Route> {
         route!(DELETE "/v1/cell/page", "Stops serving the web page at its domain, and signs all browsers out", () -> Cell,
             |_| calls::SetPageDomain { domain: None }),
         Route::post::<calls::Freeze>("/v1/cell/freeze"),
-        Route::post::<calls::Thaw>("/v1/cell/thaw"),
+        Route::post::<calls::Thaw>("/v1/cell/thaw").for_page(),
         route!(POST "/v1/cell/rotation", "Starts a rotation of the cell's certificate authority", (
             /// How long users have to obtain their new certificates.
             grace_ms: u64 = DEFAULT_GRACE_MS,
