@@ -388,6 +388,8 @@ async fn poll(session: &Session, last: &mut Option<Tolerance>) {
                 let gaps: Vec<&str> = tolerance.missing.iter().map(|gap| gap.text.as_str()).collect();
                 gaps.join("; ")
             }
+            // A worker does not change what the cell can survive, and cannot ask.
+            Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::Worker => return,
             Err(error) => {
                 *last = None;
                 error.to_string()
