@@ -104,7 +104,7 @@ async fn check_has_no_source(context: &Context, owner: &str, name: &str) -> Resu
     }
     let message = format!("the stack {name} is released from its stored Compose file");
     Err(Refusal::invalid(message)
-        .with_hint("change that file with \"Edit stack\" on the page, or with `covey up`"))
+        .with_hint("change it in the stack's tab \"Compose file\", or with `covey up`"))
 }
 
 async fn jobs_of_stack(context: &Context) -> Result<Vec<JobName>, Refusal> {
