@@ -4,7 +4,7 @@ use clap::Args;
 
 use crate::args::values::times::DurationArg;
 
-/// Show the cell in a browser, or serve the HTTP API to scripts
+/// Operate the cell in a browser, or serve the HTTP API to scripts
 ///
 /// Serves the page and the API (/v1) on 127.0.0.1 with your rights, until you press Ctrl-C. The command opens
 /// a one-time link; press Enter for another one. Without a desktop, it prints the link and the ssh command
