@@ -79,7 +79,7 @@ impl Ledger {
                     let similar = nearest(owner, &names);
                     let guess = similar.map(|name| format!("did you mean `{name}`? ")).unwrap_or_default();
                     let hint = format!(
-                        "{guess}a user is known after their first login, and a team after its first job; a stack is written as OWNER/STACK"
+                        "{guess}a user is known once added, and a team after its first job; a stack is written as OWNER/STACK"
                     );
                     return Err(Refusal::invalid(format_args!(
                         "job {job} allows `{owner}`, but this cell has no such owner"

@@ -147,7 +147,7 @@ pub(super) fn parse_user_name(text: &str) -> Result<String, String> {
 #[derive(Debug, Args)]
 #[command(after_help = grant_help())]
 pub(crate) struct Grant {
-    /// Name of a user that has logged in
+    /// Name of an existing user
     pub(crate) user: String,
     /// Rights to grant
     #[arg(value_name = "RIGHT", required_unless_present = "revoke")]

@@ -298,7 +298,7 @@ pub(super) fn unknown_right(bad: &str) -> Refusal {
 
 pub(super) fn unknown_user(name: &str) -> Refusal {
     let message = format_args!("this cell has no user `{}`", name);
-    let hint = "users are known after their first login: `covey user add NAME`, then `covey login`";
+    let hint = "an admin can add one: `covey user add NAME`";
     Refusal::not_found(message, hint)
 }
 

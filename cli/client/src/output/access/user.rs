@@ -16,7 +16,7 @@ pub(crate) fn users(list: &List<User>) -> String {
         .column("SINCE", |user| optional(user.rights.as_ref().map(|of| &of.created)))
         .column("LOGINS", |user| optional(user.rights.as_ref().map(|of| joined(&of.logins, " "))))
         .column("RIGHTS", |user| if is_admin(user) { "all".to_owned() } else { rights(user) })
-        .render("no user has logged in yet; `covey user add NAME` creates a token for one")
+        .render("no users yet; `covey user add NAME` adds one")
         + &notes(&list.coverage)
 }
 
