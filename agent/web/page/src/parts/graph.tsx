@@ -140,7 +140,7 @@ function caption(resource: Resource, machines: UsageProps['machines']) {
 }
 
 /** The graphs of CPU and memory for a given range. */
-export function RangeGraphs({
+export function UsageGraphs({
   range,
   marks = [],
   machines,
@@ -181,33 +181,16 @@ export function RangeGraphs({
   );
 }
 
-function MarkedGraphs(props: UsageProps & { range: Range }) {
+/** The graphs of a subject with its events, and the choice of the range. */
+export function UsageSection(props: UsageProps) {
+  const range = useRange(props);
   const { items } = useEvents(props);
   const { job, jobs, node } = props;
   // The events of all tasks would hide the curves of a node or of the cell.
   const events = job || jobs ? items : items.filter((event) => node && !event.job);
-  return <RangeGraphs {...props} marks={marksOf(events)} />;
-}
-
-/** The graphs of a subject with its events, below the choice of the range. */
-export function UsageGraphs(props: UsageProps) {
-  const range = useRange(props);
-  return (
-    <>
-      <div class="head">
-        <RangeChips range={range} />
-      </div>
-      <MarkedGraphs {...props} range={range} />
-    </>
-  );
-}
-
-/** `UsageGraphs` with a heading. */
-export function UsageSection(props: UsageProps) {
-  const range = useRange(props);
   return (
     <Section heading="Usage" beside={<RangeChips range={range} />}>
-      <MarkedGraphs {...props} range={range} />
+      <UsageGraphs {...props} range={range} marks={marksOf(events)} />
     </Section>
   );
 }

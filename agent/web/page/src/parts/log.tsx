@@ -170,10 +170,31 @@ const labelsOf = (tasks: LabelledTask[]) => [...new Set(tasks.map((task) => task
 /** What marks the lines of a task: its service if there are several, and its index if the service has several. */
 function markOf(task: LabelledTask, tasks: LabelledTask[]): Pick<RowProps, 'prefix' | 'colour'> {
   const labels = labelsOf(tasks);
-  const hasSiblings = tasks.some((other) => other !== task && other.label === task.label);
+  const hasSiblings = tasks.filter((other) => other.label === task.label).length > 1;
   const index = hasSiblings ? `/${task.index}` : '';
   if (labels.length === 1) return { prefix: index, colour: task.index % COLOURS };
   return { prefix: printable(task.label) + index, colour: labels.indexOf(task.label) % COLOURS };
+}
+
+/** The last lines that match, by time, and how many match in all. */
+function select(logs: TaskLog[], tasks: LabelledTask[], mode: string, search: string) {
+  const pattern = patternOf(search);
+  const matches = ({ stream, text }: Line) =>
+    (mode !== 'stderr' || stream === 'stderr') && (!search || text.search(pattern) >= 0);
+  const found = logs.map(({ task, lines }) => ({
+    name: nameOf(task),
+    mark: markOf(task, tasks),
+    lines: lines.filter(matches),
+  }));
+  const rows = found
+    .flatMap(({ name, mark, lines }) => lines.slice(-MAX_SHOWN_LINES).map((line) => ({ name, mark, line })))
+    .sort((a, b) => a.line.order - b.line.order)
+    .slice(-MAX_SHOWN_LINES);
+  return {
+    rows,
+    total: sum(found, ({ lines }) => lines.length),
+    prefixLength: Math.max(0, ...found.map(({ mark }) => mark.prefix?.length ?? 0)),
+  };
 }
 
 interface ScrollerProps extends Children {
@@ -213,6 +234,18 @@ function Scroller({ label, prefixLength, isFollowing, onFollow, children }: Scro
     >
       {children}
     </div>
+  );
+}
+
+function ModeButtons({ mode, onChange }: { mode: string; onChange: (mode: string) => void }) {
+  return (
+    <span class="chips">
+      {MODES.map(([value, text]) => (
+        <button key={value} type="button" aria-pressed={value === mode} onClick={() => onChange(value)}>
+          {text}
+        </button>
+      ))}
+    </span>
   );
 }
 
@@ -321,19 +354,7 @@ export function MergedLog({
     setSearch(text);
   }
 
-  const pattern = patternOf(search);
-  const matches = ({ stream, text }: Line) =>
-    (mode !== 'stderr' || stream === 'stderr') && (!search || text.search(pattern) >= 0);
-  const found = (paused ?? logs).map(({ task, lines }) => ({
-    name: nameOf(task),
-    mark: markOf(tasks.find((other) => nameOf(other) === nameOf(task)) ?? task, tasks),
-    lines: lines.filter(matches),
-  }));
-  const rows = found
-    .flatMap(({ name, mark, lines }) => lines.slice(-MAX_SHOWN_LINES).map((line) => ({ name, mark, line })))
-    .sort((a, b) => a.line.order - b.line.order)
-    .slice(-MAX_SHOWN_LINES);
-  const total = sum(found, ({ lines }) => lines.length);
+  const { rows, total, prefixLength } = select(paused ?? logs, tasks, mode, search);
   const added = paused ? sum(logs, (log) => log.count) - sum(paused, (log) => log.count) : 0;
   const hasLines = logs.some((log) => log.lines.length > 0);
 
@@ -342,13 +363,7 @@ export function MergedLog({
       {heading ? (
         <Chips parameter="log" chosen={mode} choices={MODES} />
       ) : (
-        <span class="chips">
-          {MODES.map(([value, text]) => (
-            <button key={value} type="button" aria-pressed={value === mode} onClick={() => setOwnMode(value)}>
-              {text}
-            </button>
-          ))}
-        </span>
+        <ModeButtons mode={mode} onChange={setOwnMode} />
       )}
       <input
         class="filter"
@@ -370,7 +385,7 @@ export function MergedLog({
       {labels.length > 1 && <ServiceFilter labels={labels} chosen={chosen} onChange={setChoice} />}
       <Scroller
         label={`Output of ${subject ?? labels.join(', ')}`}
-        prefixLength={Math.max(0, ...found.map(({ mark }) => mark.prefix?.length ?? 0))}
+        prefixLength={prefixLength}
         isFollowing={!paused}
         onFollow={follow}
       >

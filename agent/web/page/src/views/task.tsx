@@ -12,7 +12,7 @@ import { UsageSection } from '../parts/graph';
 import { Log } from '../parts/log';
 import { MetricSection } from '../parts/monitoring';
 import { Obstacles } from '../parts/problems';
-import { Runs } from '../parts/runs';
+import { RunSection } from '../parts/runs';
 import { Glyph, StateWord, hasEnded } from '../parts/state';
 import { TerminalButton } from '../parts/terminal';
 import {
@@ -196,7 +196,7 @@ export default function TaskView({ args: [owner, name, number] }: ViewProps) {
   const usage = <UsageSection {...subject} />;
   const past = (
     <>
-      <Runs events={events} task={task} />
+      <RunSection events={events} task={task} />
       <EventSection {...subject} />
     </>
   );

@@ -10,14 +10,13 @@ import {
   RESOURCES,
   type Resource,
   amount,
-  amountText,
   capital,
   percent,
   shortAmount,
   sum,
 } from '../lib/format';
 import { covey, nameOf } from '../lib/names';
-import { RangeChips, RangeGraphs, type Range, useRange, useSeries } from '../parts/graph';
+import { RangeChips, UsageGraphs, type Range, useRange, useSeries } from '../parts/graph';
 import { Meter } from '../parts/state';
 import { CutNote } from '../parts/tables';
 import { Chips, Command, NameLink, NodeLink, Note, Placeholder, Section, Title, useSteady } from '../ui';
@@ -78,7 +77,7 @@ function BandGraphs({ band, range, hasJobs }: { band: Schema<'Band'>; range: Ran
   return (
     <div>
       <h3 class="tag">{band}</h3>
-      <RangeGraphs band={band} range={range} height={84} />
+      <UsageGraphs band={band} range={range} height={84} />
     </div>
   );
 }
@@ -176,7 +175,7 @@ function WasteTable({ usage, allAdvice }: { usage: Schema<'Usage'>; allAdvice: A
             <th>{capital(by)}</th>
             {RESOURCES.map((resource) => (
               <>
-                <th class="wide opt">of the largest request, {amountText(resource, largest(resource))}</th>
+                <th class="wide opt">share of {amount(resource, largest(resource))}</th>
                 <th class="num">{resource.title}</th>
                 <th class="num">request</th>
                 {hasAdvice && <th class="num opt">would do</th>}
@@ -191,6 +190,9 @@ function WasteTable({ usage, allAdvice }: { usage: Schema<'Usage'>; allAdvice: A
         </thead>
         <tbody>{shown.map(row)}</tbody>
       </table>
+      <p class="soft note opt">
+        A full bar is the largest request in this table. Its colours are those of the cell’s bars.
+      </p>
       <CutNote shown={shown.length} total={items.length} />
     </>
   );
