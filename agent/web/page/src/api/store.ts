@@ -24,6 +24,8 @@ const FINAL_ERRORS = ['not_found', 'denied'];
 export interface Loaded<T> {
   data?: T;
   error?: Refusal;
+  /** A followed route has sent its last item. */
+  isOver?: boolean;
 }
 
 /** Collects the items of a followed route. It must bound its own size. */
@@ -85,8 +87,8 @@ class Entry {
     if (this.isInvalid) scheduleSync();
   }
 
-  receive({ data, error, first }: Message) {
-    if (error) return this.update({ error });
+  receive({ data, error, end, first }: Message) {
+    if (error || end) return this.update({ error, isOver: end });
     if (!data) return;
     const List = [...this.readers].find((reader) => reader.List)?.List;
     if (List) this.collect(data, first || !this.list ? new List() : this.list);
@@ -103,7 +105,7 @@ class Entry {
     }, delay);
   }
 
-  private update({ data, error }: Loaded<unknown>) {
+  private update({ data, error, isOver }: Loaded<unknown>) {
     if (this.batch) {
       clearTimeout(this.batch);
       this.batch = undefined;
@@ -112,7 +114,7 @@ class Entry {
     // Components rely on the summary once it has arrived.
     const isWrong = error && FINAL_ERRORS.includes(error.code) && this !== summaryEntry;
     const kept = isWrong ? undefined : (this.list ?? before.data);
-    this.state.set(share(before, { data: data ?? kept, error }));
+    this.state.set(share(before, { data: data ?? kept, error, isOver }));
   }
 }
 

@@ -19,7 +19,7 @@ const TOO_MANY: Refusal = {
 
 type PathEvent = Item<'/v1/stream'>;
 
-export interface Message extends Pick<PathEvent, 'of' | 'id' | 'data' | 'error'> {
+export interface Message extends Pick<PathEvent, 'of' | 'id' | 'data' | 'error' | 'end'> {
   /** The items of this path begin anew. */
   first?: boolean;
 }
@@ -192,10 +192,10 @@ class Leader {
     this.fail(failure);
   }
 
-  private track(of: string, { id, data, error }: PathEvent): Message {
+  private track(of: string, { id, data, error, end }: PathEvent): Message {
     const first = !this.ids.has(of);
     if (id) this.ids.set(of, id);
-    return { of, id, data, error, first };
+    return { of, id, data, error, end, first };
   }
 }
 

@@ -49,7 +49,7 @@ export interface LogTask {
   owner: string;
   job: string;
   index: number;
-  /** Pass it if it is known. Following ends with the task, and only a new state makes it resume. */
+  /** With it, a task that starts again is followed again instead of polled. */
   state?: string;
 }
 
@@ -77,17 +77,19 @@ function linesOf(log: Schema<'Log'>): Lines {
   return lines;
 }
 
-/** Follows the tasks that run. The others are polled, and so are those for which the stream has no room. */
+/** A task that a user has stopped is pending. */
+const mayWrite = ({ state = 'running' }: LogTask) => state !== 'pending' && !hasEnded(state);
+
+/** Follows the tasks that run. It polls the others, and those whose stream has ended or has found no room. */
 function useLogs(tasks: LabelledTask[], tail: number, previous: boolean): TaskLog[] {
-  const live = tasks.filter((task) => !previous && !hasEnded(task.state ?? ''));
+  const live = tasks.filter((task) => !previous && mayWrite(task));
   const followed = useFollowedAll(
     '/v1/jobs/{owner}/{name}/tasks/{index}/logs',
     live.map((task) => ({ path: pathOf(task), query: { tail } })),
     Lines,
   );
-  const others = tasks.filter(
-    (task) => !live.includes(task) || followed[live.indexOf(task)].error?.code === 'busy',
-  );
+  const streamed = live.filter((_, i) => !followed[i].isOver && followed[i].error?.code !== 'busy');
+  const others = tasks.filter((task) => !streamed.includes(task));
   const polled = usePolledAll(
     '/v1/jobs/{owner}/{name}/tasks/{index}/logs',
     others.map((task) => ({ path: pathOf(task), query: { tail, previous } })),

@@ -15,6 +15,7 @@ import { Obstacles } from '../parts/problems';
 import { RunSection } from '../parts/runs';
 import { Glyph, StateWord, hasEnded } from '../parts/state';
 import { TerminalButton } from '../parts/terminal';
+import { VolumeSection } from '../parts/volumes';
 import {
   Buttons,
   Columns,
@@ -223,6 +224,7 @@ export default function TaskView({ args: [owner, name, number] }: ViewProps) {
     <>
       {usage}
       <MetricSection task={task} />
+      <VolumeSection task={task} />
       {canBeEntered({ task, job }) && <LookInside task={task} />}
       <TaskFacts task={task} job={job} />
     </>
