@@ -122,6 +122,8 @@ function ChangeDialog({ given, remark }: { given: Step[]; remark?: string }) {
 
   return (
     <FormDialog
+      // A new preview discards the error of the last attempt.
+      key={attempt}
       title={<Heading steps={given} />}
       submit="Do it"
       onSubmit={apply}
