@@ -88,7 +88,8 @@ class Entry {
   }
 
   receive({ data, error, end, first }: Message) {
-    if (error || end) return this.update({ error, isOver: end });
+    if (error) return this.update({ error });
+    if (end) return this.update({ isOver: true });
     if (!data) return;
     const List = [...this.readers].find((reader) => reader.List)?.List;
     if (List) this.collect(data, first || !this.list ? new List() : this.list);
