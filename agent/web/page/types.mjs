@@ -8,6 +8,8 @@ const MODES = ['dry_run', 'follow'];
 
 /** Gives dry runs and the items of streams their own types. OpenAPI can express neither. */
 function separateModes(operation) {
+  // A WebSocket has the status 101.
+  if (!operation.responses[200]) return;
   const content = operation.responses[200].content ?? {};
   const isMode = (parameter) => parameter.in === 'query' && MODES.includes(parameter.name);
   const hasDryRun = operation.parameters.some((parameter) => parameter.name === 'dry_run');
