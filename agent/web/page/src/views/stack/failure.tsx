@@ -1,6 +1,6 @@
 // A release or a commit that has failed, with the ways out.
 import type { ComponentChildren } from 'preact';
-import { mayChange } from '../../api';
+import { type Schema, mayChange } from '../../api';
 import { link } from '../../lib/address';
 import { ago, printable, sentence } from '../../lib/format';
 import { LogExcerpt } from '../../parts/log';
@@ -10,7 +10,7 @@ import { Button, Buttons, type Children, ErrorNote, toast, useAction } from '../
 import { followAgain } from './follow';
 import { Sentences } from './notes';
 import { RollBackButton } from './rollback';
-import { type Stack, pathTo, serviceName, shortCommit } from './stack';
+import { type Stack, pathTo, shortCommit } from './stack';
 
 /** In the text of a failed commit, this separates the cause from the last lines of the output. */
 const OUTPUT_HEADING = '\nits last output:\n';
@@ -26,6 +26,14 @@ function Failure({ heading, beside, children }: { heading: string; beside: Compo
       {children}
     </section>
   );
+}
+
+/** The problems that `FailedRelease` and `FailedCommit` do not already show. */
+export function otherProblems({ problems, release, git }: Stack) {
+  const commit = git?.following?.failed?.commit;
+  const isShown = ({ job, cause }: Schema<'Problem'>) =>
+    job === release.failure?.job || (commit && cause.includes(shortCommit(commit)));
+  return problems.filter((problem) => problem.kind !== 'update_failed' || !isShown(problem));
 }
 
 /** Which run of the task has failed the release. A rollback starts a new run, and a later one hides the failed one. */
@@ -47,7 +55,7 @@ export function FailedRelease({ stack }: { stack: Stack }) {
   return (
     <Failure heading={`Release ${release} failed${outcome}`} beside={ended && <>{ago(ended)} ago</>}>
       <p>
-        <b class="mono">{serviceName(stack.name, failure.job)}</b>: {sentence(failure.cause)}
+        {sentence(failure.cause.includes(failure.job) ? failure.cause : `${failure.job}: ${failure.cause}`)}
       </p>
       {run && <LogExcerpt task={task} previous={run === 'previous'} lines={8} />}
       {rolled_back_to !== null && <Sentences list={explanation.slice(1)} />}
@@ -86,13 +94,15 @@ export function FailedCommit({ stack }: { stack: Stack }) {
   if (!following?.failed || following.tried?.outcome === 'running') return null;
   const { commit, text, at_ms } = following.failed;
   // The failed release tells the same story.
-  if (stack.release.failure && stack.release.commit === commit) return null;
+  if (stack.release.failure && stack.release.commit && commit.startsWith(stack.release.commit)) return null;
   const [cause, ...output] = printable(text).split(OUTPUT_HEADING);
   const canChange = mayChange(stack.owner);
+  // Following again also accepts a new key of the git host, which must not happen by accident.
+  const canRetry = canChange && !stack.git?.preview_of && !following.trouble;
   const asksForVariables = canChange && missing.length > 0;
   return (
     <Failure heading={`Commit ${shortCommit(commit)} was not released`} beside={<>{ago(at_ms)} ago</>}>
-      <p class="cause">{sentence(cause)}</p>
+      <p class="cause">{sentence(asksForVariables ? cause.split('\nhint:')[0] : cause)}</p>
       {asksForVariables ? (
         <MissingVariables stack={pathTo(stack)} names={missing} />
       ) : (
@@ -100,7 +110,7 @@ export function FailedCommit({ stack }: { stack: Stack }) {
           {output.length > 0 && <pre class="excerpt">{output.join('\n')}</pre>}
           <ErrorNote error={retry.error} />
           <Buttons>
-            {canChange && !stack.git?.preview_of && (
+            {canRetry && (
               <Button pending={retry.pending} onClick={() => retry.run()}>
                 Try the commit again
               </Button>

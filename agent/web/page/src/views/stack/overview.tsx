@@ -3,7 +3,7 @@ import { UsageSection } from '../../parts/graph';
 import { Problems } from '../../parts/problems';
 import { Columns } from '../../ui';
 import { Dependencies } from './dependencies';
-import { FailedCommit, FailedRelease } from './failure';
+import { FailedCommit, FailedRelease, otherProblems } from './failure';
 import { LatestLines } from './logs';
 import { Progress } from './progress';
 import { Previews, Repository } from './repository';
@@ -11,7 +11,8 @@ import { Services } from './services';
 import type { Stack } from './stack';
 
 export function Overview({ stack }: { stack: Stack }) {
-  const { owner, services, problems } = stack;
+  const { owner, services } = stack;
+  const problems = otherProblems(stack);
   const hasServices = services.length > 0;
   const aside = (
     <>

@@ -132,7 +132,12 @@ export function Progress({ stack }: { stack: Stack }) {
         )}
         {build && (
           <Step title="Build" detail={sentence(build.reason) || <>for {ago(build.created)}</>}>
-            <JobLog job={build} />
+            {/* The output goes to whoever runs the build, and not into the log of the build's job. */}
+            {commit && follower ? (
+              <JobLog job={follower} />
+            ) : (
+              <p class="soft">Its output is in the terminal that has started it.</p>
+            )}
           </Step>
         )}
         {rehearsal && <Rehearsal owner={stack.owner} rehearsal={rehearsal} />}

@@ -25,7 +25,7 @@ interface ReleaseProps {
 
 function ChangedJobs({ stack, release: { release } }: ReleaseProps) {
   const { data, error } = usePolled('/v1/stacks/{owner}/{name}/releases/{release}/diff', {
-    path: { ...pathTo(stack), release },
+    path: { ...pathTo(stack), release: String(release) },
     intervalMs: 60_000,
   });
   if (!data) return <Placeholder error={error} rows={2} />;
@@ -45,6 +45,7 @@ function Details({ stack, release }: ReleaseProps) {
         Began at {at(time)}
         {ended && `, and took ${duration(Date.parse(ended) - Date.parse(time))}`}.
       </p>
+      {state === 'done' && number !== currentRelease(stack) && <RollBackButton stack={stack} to={release} />}
       {failure && <Sentences list={explanation} />}
       <h3>{number > 1 ? `Services, compared with release ${number - 1}` : 'Services'}</h3>
       <ChangedJobs stack={stack} release={release} />
@@ -54,7 +55,6 @@ function Details({ stack, release }: ReleaseProps) {
           <SourceDiff stack={stack} from={before?.has_source ? before.release : undefined} to={number} />
         </>
       )}
-      {state === 'done' && number !== currentRelease(stack) && <RollBackButton stack={stack} to={release} />}
     </div>
   );
 }
