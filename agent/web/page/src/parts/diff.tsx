@@ -34,7 +34,9 @@ export function JobDiffs({ jobs }: { jobs: JobDiff[] }) {
         <li key={nameOf(job)}>
           <b class="mono">{nameOf(job)}</b> {versionChange(job)}
           {job.changed && <code>{job.changed}</code>}
-          {job.stages.length > 0 && <p class="soft">Stages: {job.stages.join(', ')}, then the others.</p>}
+          {job.stages.length > 0 && job.tasks.length > 1 && (
+            <p class="soft">Stages: {job.stages.join(', ')}, then the others.</p>
+          )}
         </li>
       ))}
       {unchanged.length > 0 && (

@@ -24,6 +24,8 @@ interface EditorProps extends Children {
   idle: string;
   /** Sections above the plan. The children follow the plan. */
   before?: ComponentChildren;
+  /** Follows the text. */
+  below?: ComponentChildren;
 }
 
 function byFile(files: File[], plan?: Plan) {
@@ -41,6 +43,7 @@ export function FilesEditor({
   check,
   idle,
   before,
+  below,
   children,
 }: EditorProps) {
   const [chosen, setChosen] = useState<string | null>(null);
@@ -95,6 +98,7 @@ export function FilesEditor({
             />
           </div>
         ))}
+        {below}
       </div>
     </Columns>
   );

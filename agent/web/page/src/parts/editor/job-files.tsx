@@ -23,7 +23,7 @@ export interface Target {
 
 const draftKey = (target?: Target) => (target ? `${target.kind} ${target.owner}/${target.name}` : 'new jobs');
 
-function outcome({ version, was, changed, chosen_ports: ports }: Schema<'Submitted'>): string {
+function outcome({ version, was, changed, chosen_ports: ports = [] }: Schema<'Submitted'>): string {
   const effect = was == null ? 'was created' : 'was changed';
   const published = ports.length > 0 ? `, and publishes ${ports.join(' ')}` : '';
   return `${changed ? effect : 'is unchanged'} (v${version})${published}`;
@@ -82,6 +82,7 @@ function Editing({ target, current }: { target?: Target; current: Schema<'Editor
       before={conflict}
     >
       <PlanForm
+        key={JSON.stringify(draft.base.read)}
         check={check}
         submit="Apply"
         onSubmit={apply}
