@@ -1,8 +1,11 @@
-// The columns that describe a task's volumes on a node.
-import type { Schema } from '../api';
+// The volumes of a task, as columns of a table and as a section of its view.
+import { type Schema, usePolled } from '../api';
+import { type TaskPath, link } from '../lib/address';
 import { size } from '../lib/format';
 import { nameOf } from '../lib/names';
-import { type Column, NodeLink, Tags } from '../ui';
+import { type Column, NodeLink, Section, Tags } from '../ui';
+
+const SECTION_INTERVAL_MS = 60_000;
 
 export type Volumes = Schema<'Volumes'>;
 
@@ -58,3 +61,26 @@ export const VOLUME_COLUMNS: Column<Volumes>[] = [
   { head: 'Size', cell: sizeOf },
   { head: 'State', cell: stateOf },
 ];
+
+/** Leads from a task to its backups. It is empty for a task without volumes. */
+export function VolumeSection({ task }: { task: TaskPath }) {
+  const { data } = usePolled('/v1/volumes', { intervalMs: SECTION_INTERVAL_MS });
+  const copies = data?.items.filter((volumes) => nameOf(volumes) === nameOf(task)) ?? [];
+  if (copies.length === 0) return null;
+  return (
+    <Section
+      heading="Volumes"
+      beside={
+        <a class="more" href={link.volume(task)}>
+          Backups
+        </a>
+      }
+    >
+      {copies.map((volumes) => (
+        <p key={volumes.node} class="note">
+          <Tags list={volumes.names} /> {sizeOf(volumes)} on {volumes.node}, {stateOf(volumes)}
+        </p>
+      ))}
+    </Section>
+  );
+}
