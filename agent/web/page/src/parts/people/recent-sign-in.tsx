@@ -1,5 +1,5 @@
 // Admitting a node or an admin needs a recent sign-in. The user can renew it without leaving the form.
-import { useState } from 'preact/hooks';
+import { useRef, useState } from 'preact/hooks';
 import { useSession } from '../../api';
 import { navigate } from '../../lib/address';
 import { now, ticks } from '../../lib/clock';
@@ -22,16 +22,20 @@ export function useIsSignInOld(): boolean {
 export function SignInAgain({ what }: { what: string }) {
   const { user, browser } = useSession();
   const [text, setText] = useState('');
+  const element = useRef<HTMLDivElement>(null);
 
   // The link may name another node, so only its code is used.
   function take(typed: string) {
     const code = CODE_IN_LINK.exec(typed)?.[0];
     setText(code ? '' : typed);
-    if (code) navigate(code, { replace: true });
+    if (!code) return;
+    // This field is about to go away, and the focus must stay in the form.
+    element.current?.closest('form')?.querySelector<HTMLElement>('[type=submit]')?.focus();
+    navigate(code, { replace: true });
   }
 
   return (
-    <div class="sign-in-again">
+    <div ref={element} class="sign-in-again">
       <p role="status">
         <b>Sign in again first.</b> {what} needs a sign-in from the last ten minutes, so that a page that was
         left open cannot give anyone lasting access.

@@ -81,7 +81,10 @@ export function NewLinkDialog({ user }: { user: Schema<'User'> }) {
       disabled={mustSignIn}
       onSubmit={create}
     >
-      <p>The link replaces one that is still unused. Their rights and their browsers stay as they are.</p>
+      <p>
+        The link replaces one that is still unused, and their rights and browsers stay as they are. An earlier
+        login command works until it expires, unless you revoke it under Tokens.
+      </p>
       {mustSignIn && <SignInAgain what="A link for an admin" />}
     </FormDialog>
   );
