@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs';
 import { basename } from 'node:path';
 
 export const OPTIONS = {
-  entryPoints: ['src/main.tsx'],
+  entryPoints: ['src/main.tsx', 'src/retry.ts'],
   outdir: 'dist',
   bundle: true,
   splitting: true,
