@@ -10,7 +10,7 @@ import type { Refusal, Schema } from './types';
 
 const RETRY_INTERVAL_MS = 1000;
 const RIGHTS_INTERVAL_MS = 60_000;
-/** How long a new tab waits for the key of another one. */
+/** How long a new tab waits for the key of another one, before it asks for a link. */
 const BORROW_TIMEOUT_MS = 1000;
 
 export type Session = Omit<Schema<'Session'>, 'key'> & { grants: string[] };
@@ -83,14 +83,23 @@ tabs.addEventListener('message', ({ data }: MessageEvent<{ wanted?: true; key?: 
   if (data.wanted && key && key === bearerKey.value) tabs.postMessage({ key });
 });
 
+/** A tab that is busy or in the background can answer after the timeout. */
+function openWithLateKey(key: string) {
+  if (latest || signInCode.value) return;
+  sessionStorage.setItem('key', key);
+  open();
+}
+
 async function tryBorrowed(): Promise<boolean> {
   if (latest || signInCode.value) return false;
   tabs.postMessage({ wanted: true });
-  const key = await new Promise<string>((resolve) => {
+  const answer = new Promise<string>((resolve) => {
     tabs.addEventListener('message', ({ data }) => data.key && resolve(data.key));
-    setTimeout(resolve, BORROW_TIMEOUT_MS, '');
   });
+  const timeout = new Promise<null>((resolve) => setTimeout(resolve, BORROW_TIMEOUT_MS, null));
+  const key = await Promise.race([answer, timeout]);
   if (key) sessionStorage.setItem('key', key);
+  else answer.then(openWithLateKey);
   return tryStored(sessionStorage);
 }
 
