@@ -176,10 +176,16 @@ interface ActionProps {
 
 /** Opens the dialog of a command. Nothing is shown if the page cannot carry it out, or the user may not. */
 export function ActionButton({ command, label, kind, remark }: ActionProps) {
+  const obstacle = useObstacle();
   const steps = stepsOf(command);
   if (!steps) return null;
   return (
-    <Button kind={kind} onClick={() => openChange(command, remark)}>
+    <Button
+      kind={kind}
+      disabled={obstacle !== null}
+      title={obstacle ?? undefined}
+      onClick={() => openChange(command, remark)}
+    >
       {label ?? (steps.length > 1 ? 'Apply the fix' : steps[0].verb.label)}…
     </Button>
   );
