@@ -137,7 +137,8 @@ export const link = {
   },
   /** One level up: from a task to its job, and from there to the list. */
   up(): string {
-    const { view, args } = address.value;
+    // A key can arrive before the event that updates `address`.
+    const { view, args } = parse(location.hash);
     return view === 'task' ? to(['job', ...args.slice(0, 2)]) : to([PARENTS[view] ?? 'cell']);
   },
 };
