@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use api::{Reply, Request};
-use futures_util::stream::BoxStream;
+use futures_util::{future::BoxFuture, stream::BoxStream};
+use model::error::Refusal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
-use web::{Backend, Caller, ProxyServer, TokenCaller};
+use web::{Backend, Caller, Channels, ProxyServer, TokenCaller};
 
 use crate::support::{Script, ann};
 
@@ -19,6 +20,10 @@ impl Backend for WithToken {
     fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply> {
         assert_eq!(caller.user, ann().user);
         self.0.call(caller, request)
+    }
+
+    fn open(&self, caller: &Caller, request: Request) -> BoxFuture<'static, Result<Channels, Refusal>> {
+        self.0.open(caller, request)
     }
 
     fn api_token(&self, text: &str) -> Option<TokenCaller> {
