@@ -45,6 +45,11 @@ FIND_OVERFLOW = """() => {
     }
     return found;
 }"""
+# The page's own listener comes first, and has rendered by the next task.
+CHANGE_VIEW = """hash => location.hash === hash || new Promise(rendered => {
+    addEventListener('hashchange', () => setTimeout(rendered), { once: true });
+    location.hash = hash;
+})"""
 REPORT_VIOLATIONS = """addEventListener('securitypolicyviolation', event =>
     console.error(`the policy ${event.violatedDirective} has blocked ${event.blockedURI}`))"""
 
@@ -195,6 +200,13 @@ def check_view(page, name):
                     has_dialog = page.locator("dialog[open]").count() > 0
                     page.screenshot(path=Path(directory, f"{name}-{device}-{scheme}.png"), full_page=not has_dialog)
     fail_on(findings, f"the view `{name}` has faults")
+
+
+def go(page, view):
+    """Opens a view by its address, and waits until it has replaced the last one and has loaded."""
+    page.evaluate(CHANGE_VIEW, f"#/{view}")
+    expect(page.locator("main h1")).to_be_visible()
+    expect(page.locator(".skeleton")).to_have_count(0)
 
 
 def change_summaries(context, function):

@@ -41,7 +41,9 @@ def main(file, name):
         page = new_context(browser, 1360, 540, device_scale_factor=1.5).new_page()
         page.goto(link)
         page.get_by_role("button", name="10 min").click()
-        page.wait_for_timeout(5000)
+        expect(page.locator(".graph .end.used")).to_have_count(2)
+        expect(page.locator(".feed li").first).to_be_visible()
+        expect(page.locator(".skeleton")).to_have_count(0)
         # On a busy machine, covey reports the nodes as slow.
         expect(page.locator("h1")).not_to_contain_text(re.compile("broken|waiting"))
         page.screenshot(path=file)

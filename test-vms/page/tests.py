@@ -1,5 +1,6 @@
 """The page in a real browser, against the cell of three hosts of the lab $LAB. The scenario `page` runs this file."""
 
+import gzip
 import json
 import os
 import re
@@ -9,12 +10,16 @@ import unittest
 from pathlib import Path
 from urllib.parse import quote, unquote
 
-from harness import TIMEOUT_MS, Lab, change_summaries, chromium, expect, new_context
-from sample import fake_domains, populate
+from harness import TIMEOUT_MS, Lab, change_summaries, check_view, chromium, expect, go, new_context
+from sample import VIEWS as SAMPLE_VIEWS
+from sample import fake_domains, file_name, populate, run_compose, run_many
 
 HOSTILE = """<img src=x onerror="document.title='owned'">"""
 LAB = Lab(os.environ["LAB"])
 VIEWS = ["cell", "jobs", "job/root/talker", "task/root/talker/0", "nodes", "node/h1", "events", "usage", "sql", "updates"]
+MAX_FIRST_VIEW_BYTES = 150_000
+# A class name of CodeMirror, and one of xterm.js.
+LARGE_LIBRARIES = [b"cm-scroller", b"xterm-helper-textarea"]
 
 # Writes terminal codes and markup, then numbered lines. It exits with 3 once the file /end exists.
 TALK = r"""
@@ -44,12 +49,6 @@ def setUpModule():
     # Wider than a phone, as the names of some CPUs are.
     LAB.covey("label", "h1", "long=" + "x" * 60)
     browser = unittest.enterModuleContext(chromium())
-
-
-def go(page, view):
-    page.evaluate("view => location.hash = `#/${view}`", view)
-    expect(page.locator("main > div")).to_have_attribute("data-key", unquote(view.split("?")[0]))
-    expect(page.locator(".skeleton")).to_have_count(0)
 
 
 def region(page, name):
@@ -107,8 +106,32 @@ class PageTest(unittest.TestCase):
 
 class Step1Reading(PageTest):
     def test_a_file_that_fails_to_load_is_requested_again(self):
-        self.context.route("**/views/cell.js", lambda route: route.abort("connectionreset"), times=1)
+        self.context.route("**/chunk-*.js", lambda route: route.abort("connectionreset"), times=1)
         expect(self.open().locator(".fresh")).to_have_text("live")
+
+    def test_the_first_view_is_small_and_the_policy_forbids_eval_and_inline_scripts(self):
+        requests = []
+        self.context.on("request", lambda request: "/v1/stream" in request.url or requests.append(request))
+        page = self.open()
+        # The page loads the search ahead of its use. That counts too.
+        page.keyboard.press("/")
+        expect(page.get_by_role("combobox")).to_be_visible()
+        expect(page.locator(".graph .end.limit")).to_have_count(2)
+        bodies = {request.url: request.response().body() for request in list(requests)}
+        self.assertLessEqual(sum(len(gzip.compress(body)) for body in bodies.values()), MAX_FIRST_VIEW_BYTES)
+        scripts = {url: body for url, body in bodies.items() if url.endswith(".js")}
+        self.assertTrue(scripts)
+        self.assertEqual([url for url, body in scripts.items() if any(name in body for name in LARGE_LIBRARIES)], [])
+
+        page.evaluate("""() => {
+            window.blocked = [];
+            addEventListener('securitypolicyviolation', event => blocked.push(event.blockedURI));
+            document.head.append(Object.assign(document.createElement('script'), { text: 'window.ran = true' }));
+            // The policy does not apply to the call that Playwright itself makes.
+            setTimeout(() => { try { eval('window.ran = true'); } catch {} });
+        }""")
+        self.expect_equal(page, lambda: page.evaluate("[blocked.sort(), 'ran' in window]"), lambda: [["eval", "inline"], False])
+        self.errors[:] = [error for error in self.errors if "Content Security Policy" not in error]
 
     def test_a_log_is_shown_as_text_without_terminal_codes(self):
         page = self.open()
@@ -133,10 +156,15 @@ class Step1Reading(PageTest):
             go(page, view.replace("talker", quote(HOSTILE)))
             expect(page.locator("main").get_by_text(HOSTILE).filter(visible=True).first).to_be_visible()
             self.assertEqual(page.locator("img, [onerror]").count(), 0, view)
-        search(page, "restart img")
-        expect(page.locator("dialog[open]")).to_contain_text("1 task would restart")
-        self.assertEqual(shlex.split(page.locator(".equal").inner_text()), ["covey", "restart", HOSTILE])
+        # Search finds the job, but the page builds no command from such a name.
+        page.keyboard.press("/")
+        page.get_by_role("combobox").fill("img")
+        expect(page.get_by_role("option").locator(".mono")).to_have_text([HOSTILE])
         self.assertEqual(page.locator("img, [onerror]").count(), 0)
+        page.keyboard.press("Escape")
+        search(page, "restart web/0")
+        expect(page.locator("dialog[open]")).to_contain_text("1 task would restart")
+        expect(page.locator(".equal")).to_have_text("covey restart web/0")
 
     def test_keys_reach_rows_pages_search_and_settings(self):
         page = self.open()
@@ -160,12 +188,15 @@ class Step1Reading(PageTest):
     def test_keys_may_be_faster_than_the_events_of_the_browser(self):
         page = self.open()
         # A busy browser delivers keys before `hashchange` and `close`.
-        type_at_once = """keys => new Promise(changed => {
-            addEventListener('hashchange', () => changed());
+        type_at_once = """async keys => {
+            const changed = new Promise(done => addEventListener('hashchange', () => done()));
             for (const key of keys) {
                 document.activeElement.dispatchEvent(new KeyboardEvent('keydown', { key, bubbles: true }));
+                // Between two real keys, microtasks run too.
+                await null;
             }
-        })"""
+            await changed;
+        }"""
         page.evaluate(type_at_once, ["g", "n", "/"])
         self.assertEqual(page.locator("dialog[open]").count(), 1)
         page.keyboard.type("logs talk")
@@ -175,14 +206,16 @@ class Step1Reading(PageTest):
         page.go_back()
         expect(page.locator("dialog")).to_have_count(0)
 
-    def test_no_view_is_wider_than_a_phone_and_a_read_only_session_has_no_active_button(self):
+    def test_no_view_is_wider_than_a_phone_and_a_read_only_session_has_no_button_for_changes(self):
         page = self.open("h2", "--read-only")
+        # The label of each button that changes something ends like this.
+        changes = page.get_by_role("button", name=re.compile("…$"))
         for view in VIEWS:
             go(page, view)
-            self.assertEqual(page.locator("[data-do]:enabled").count(), 0, view)
+            self.assertEqual(changes.all_inner_texts(), [], view)
             page.set_viewport_size({"width": 390, "height": 844})
             self.expect_equal(page, lambda: (view, page.evaluate("document.body.scrollWidth")), lambda: (view, 390))
-        expect(page.locator("[data-do]").first).to_have_attribute("title", re.compile("may only read"))
+        expect(page.locator(".top .user")).to_contain_text("read-only")
 
     def test_tabs_share_the_key_and_one_stream(self):
         streams = []
@@ -202,6 +235,22 @@ class Step1Reading(PageTest):
         second.evaluate("sessionStorage.clear()")
         second.goto(self.link)
         expect(second.locator("h1")).to_have_text("This page needs a new link")
+
+    def test_a_new_tab_accepts_a_key_that_arrives_late(self):
+        first = self.open()
+        first.evaluate("""() => {
+            const post = BroadcastChannel.prototype.postMessage;
+            const released = new Promise(release => window.release = release);
+            BroadcastChannel.prototype.postMessage = async function (message) {
+                if (message.key) await released;
+                post.call(this, message);
+            };
+        }""")
+        second = self.context.new_page()
+        second.goto(first.url)
+        expect(second.locator("h1")).to_have_text("This page needs a new link")
+        first.evaluate("release()")
+        expect(second.locator(".fresh")).to_have_text("live")
 
     def test_the_map_finds_a_node_and_asks_what_if(self):
         change_summaries(self.context, """({ map }) => {
@@ -316,12 +365,19 @@ class Step2Changing(PageTest):
         expect(region(page, "Events")).to_contain_text("root scaled it to 1 (from the page, through h1)")
         self.assertEqual(LAB.covey("job", "picky")["count"], 1)
 
-    def test_fixes_solve_the_problems(self):
+    def test_the_button_of_a_fix_previews_it_and_solves_the_problem(self):
         page = self.open()
-        for view, command in [("cell", "covey job promote"), ("job/root/picky", "covey node label")]:
+        dialog = page.locator("dialog[open]")
+        for view, command, button, effect in [
+            ("cell", "covey job promote", "Promote…", "1 task would restart"),
+            ("job/root/picky", "covey node label", "Label the node…", "picky/0 would"),
+        ]:
             go(page, view)
-            press(page.locator(".command", has_text=command).first, "Do it…")
-            press(page.locator("dialog[open]"), "Do it")
+            fix = page.locator(".remedy", has_text=command).first
+            press(fix, button)
+            expect(dialog).to_contain_text(effect)
+            expect(dialog.locator(".equal")).to_have_text(fix.locator(".command code").inner_text())
+            press(dialog, "Do it")
             expect(page.locator(".toast")).to_contain_text(command)
         go(page, "cell")
         try:
@@ -357,60 +413,80 @@ services:
   web:
     image: hello:1
     stop_grace_period: 1s
-    environment: {TOKEN: secret-value}
+    environment:
+      TOKEN: secret-value
   worker:
     image: hello:1
     scale: 0
 """
+    JOB = 'name = "till"\ncount = 0\n[task]\nimage = "hello:1"\nenv = { TOKEN = "secret-value" }\n'
 
-    def preview(self, page, text, expected):
-        page.get_by_role("textbox", name="Definition").fill(text)
-        press(page, "Preview")
-        expect(region(page, "Preview")).to_contain_text(expected)
+    def plan(self, page, file, text, expected):
+        page.get_by_role("textbox", name=file).fill(text)
+        expect(region(page, "Plan")).to_contain_text(expected)
 
-    def apply(self, page, expected):
-        press(page, "Apply")
-        expect(region(page, "Applied")).to_contain_text(expected)
+    def text_of(self, page, expected):
+        expect(page.locator(".cm-content")).to_contain_text(expected)
+        return "\n".join(page.locator(".cm-line").all_text_contents())
 
     def open_stack(self, page):
         go(page, "job/root/store-web")
         page.get_by_role("link", name="Edit stack").click()
-        box = page.get_by_role("textbox", name="Definition")
-        expect(box).to_have_value(re.compile("store-worker"))
-        return box.input_value()
+        return self.text_of(page, "worker")
 
-    def test_a_stack_is_deployed_and_edited_and_the_second_editor_keeps_their_text(self):
+    def variables(self, job):
+        return LAB.covey("job", job, "--show-env")["document"]["task"]["env"]
+
+    def test_a_stack_is_created_and_edited_and_the_second_editor_keeps_their_text(self):
         first = self.open()
-        go(first, "jobs")
-        first.get_by_role("link", name="Deploy", exact=True).click()
-        self.preview(first, self.STORE + "    env_file: /etc/passwd\n", "a pasted file has no local files")
-        expect(first.locator(".editor mark")).to_have_text("10")
-        expect(first.get_by_role("button", name="Apply")).to_be_disabled()
-        self.preview(first, self.STORE, "store-web would be created")
-        self.apply(first, "store-web was created")
+        first.get_by_role("link", name="New stack").click()
+        self.plan(first, "compose.yaml", self.STORE + "    env_file: /etc/passwd\n", "Cannot read /etc/passwd")
+        expect(first.get_by_role("list", name="Errors").get_by_role("button")).to_have_text("compose.yaml:11")
+        expect(first.locator(".cm-lintRange-error")).to_contain_text(["/etc/passwd"])
+        expect(first.get_by_role("button", name="Create")).to_be_disabled()
+        self.plan(first, "compose.yaml", self.STORE, "store-web new")
+        press(first, "Create")
+        expect(region(first, "Services")).to_contain_text("1/1")
 
         # This session is on another node, and has never seen the Compose file.
         second = self.open("h2")
-        text = self.open_stack(second)
-        self.assertNotIn("secret-value", text)
-        second_text = text.replace("TOKEN =", 'SECOND = "2"\nTOKEN =')
-        self.preview(second, second_text, "task.env.SECOND")
-        self.preview(first, self.open_stack(first).replace("TOKEN =", 'FIRST = "1"\nTOKEN ='), "task.env.FIRST")
-        self.apply(first, "store-web was changed")
+        second_text = self.open_stack(second).replace("      TOKEN:", "      SECOND: two\n      TOKEN:")
+        self.plan(second, "compose.yaml", second_text, "task.env.SECOND")
+        first_text = self.open_stack(first).replace("    scale: 0", "    scale: 0\n    environment: {FIRST: one}")
+        self.plan(first, "compose.yaml", first_text, "task.env.FIRST")
+        # Otherwise the second editor could learn of the other release before it tries its own.
+        second.route("**/source", lambda route: route.abort())
+        press(first, "Release")
+        expect(region(first, "Services")).to_be_visible()
 
-        press(second, "Apply")
-        expect(region(second, "Preview")).to_contain_text("store-web was changed while you were editing")
+        with second.expect_response(lambda response: response.status == 409):
+            press(second, "Release")
+        second.unroute("**/source")
+        conflict = region(second, "Changed while you were editing")
+        expect(conflict.locator("ins")).to_contain_text(["FIRST"])
         second.reload()
-        expect(second.get_by_role("textbox", name="Definition")).to_have_value(second_text)
-        press(second, "Preview")
-        their_line = second.locator(".editor-theirs mark").filter(has_text="FIRST").inner_text()
-        second.get_by_role("textbox", name="Definition").fill(second_text.replace("TOKEN =", f"{their_line}\nTOKEN ="))
-        press(second, "Continue with my text")
-        self.apply(second, "store-web was changed")
-        variables = LAB.covey("job", "store-web", "--show-env")["document"]["task"]["env"]
-        self.assertEqual(variables, {"FIRST": "1", "SECOND": "2", "TOKEN": "secret-value"})
-        for job in ["store-web", "store-worker"]:
-            LAB.covey("stop", job)
+        self.assertEqual(self.text_of(second, "SECOND"), second_text)
+        press(conflict, "Merge their changes")
+        press(second, "Release")
+        expect(region(second, "Services")).to_be_visible()
+        self.assertEqual(self.variables("store-web"), {"SECOND": "two", "TOKEN": "secret-value"})
+        self.assertEqual(self.variables("store-worker"), {"FIRST": "one"})
+
+    def test_a_job_file_is_deployed_and_its_hidden_values_outlast_an_edit(self):
+        page = self.open()
+        go(page, "jobs")
+        page.get_by_role("link", name="Deploy", exact=True).click()
+        self.plan(page, "Definition", self.JOB, "till new")
+        press(page, "Apply")
+        expect(region(page, "Applied")).to_contain_text("till was created")
+        go(page, "job/root/till")
+        page.get_by_role("link", name="Edit", exact=True).click()
+        text = self.text_of(page, "TOKEN")
+        self.assertNotIn("secret-value", text)
+        self.plan(page, "Definition", text.replace("TOKEN =", 'FIRST = "1"\nTOKEN ='), "task.env.FIRST")
+        press(page, "Apply")
+        expect(region(page, "Applied")).to_contain_text("till was changed")
+        self.assertEqual(self.variables("till"), {"FIRST": "1", "TOKEN": "secret-value"})
 
 
 class Step3Faults(PageTest):
@@ -455,13 +531,26 @@ class Step2Sample(PageTest):
         page.set_viewport_size({"width": 390, "height": 844})
         self.expect_equal(page, lambda: page.evaluate("document.body.scrollWidth"), lambda: 390)
 
+    def test_every_view_is_accessible_and_fits_a_phone(self):
+        fake_domains(self.context)
+        page = self.open()
+        faults = []
+        for view, text in SAMPLE_VIEWS.items():
+            try:
+                go(page, view)
+                expect(page.locator("main")).to_contain_text(text)
+                check_view(page, file_name(view))
+            except AssertionError as error:
+                faults.append(f"{view}: {error}")
+        self.assertFalse(faults, "\n".join(faults))
+
     def test_jobs_are_grouped_and_show_their_definition_and_all_logs(self):
         page = self.open()
         go(page, "jobs")
         expect(page.locator(".group", has_text="wiki")).to_have_text("wiki stack")
         expect(page.locator(".depth1", has_text="wiki-")).to_have_count(2)
         page.get_by_role("link", name="1 past run").click()
-        expect(page.locator('[data-key="report"] + tr')).to_contain_text("report.1")
+        expect(page.locator("tr:has([aria-expanded]) + tr")).to_contain_text("report.1")
         go(page, "job/root/wiki-app")
         expect(region(page, "About")).to_contain_text("busybox")
         expect(region(page, "Definition")).to_contain_text("TOKEN = (hidden)")
@@ -480,6 +569,7 @@ class Step2Sample(PageTest):
         page.reload()
         for name, text in [("Domains", "does not point to this cell"), ("Secrets", "wiki-password"),
                            ("Users", "0.00 of 2.00"), ("Volumes", "pages")]:
+            press(page, "More")
             page.get_by_role("link", name=name, exact=True).click()
             expect(page.locator(".records")).to_contain_text(text)
             self.assertNotIn("hunter2", page.content())
@@ -491,12 +581,58 @@ class Step2Sample(PageTest):
         page = self.open()
         go(page, "job/root/importer")
         expect(page.locator(".lead .state")).to_have_text("failing")
-        expect(region(page, "Diagnosis")).to_contain_text("no such file: import.conf")
+        expect(region(page, "Diagnosis of importer")).to_contain_text("no such file: import.conf")
         LAB.covey("stop", "importer")
         press(page, "Start…")
         press(page.locator("dialog[open]"), "Do it")
         expect(page.locator(".toast")).to_contain_text("Done: covey start importer")
         expect(page.get_by_role("button", name="Stop…")).to_be_visible()
+
+
+@unittest.skipUnless(os.environ.get("SLOW_PAGE_TESTS"), "slow: run by make long")
+class Step2Crowd(PageTest):
+    """More jobs and stacks than any list shows."""
+
+    STACKS = 250
+    # With the three jobs of every test and the one of `zoo`, this makes 1,000, which is the default quota.
+    SINGLE_JOBS = 496
+    MAX_ELEMENTS = 10_000
+
+    @classmethod
+    def setUpClass(cls):
+        stacks = [f"app{number:03}" for number in range(cls.STACKS)]
+        members = [service(f"{stack}-{part}", count=0, labels={"stack": stack}) for stack in stacks for part in ("db", "web")]
+        run_many(LAB, members + [service(f"job{number:03}", count=0) for number in range(cls.SINGLE_JOBS)])
+        run_compose(LAB, "name: zoo\nservices: {keeper: {image: 'hello:1', scale: 0}}")
+
+    def check_size(self, page):
+        self.assertLess(page.locator("*").count(), self.MAX_ELEMENTS, page.url)
+
+    def test_the_lists_are_bounded_and_say_what_they_leave_out(self):
+        page = self.open()
+        expect(region(page, "Other jobs")).to_contain_text(re.compile(r"all 1\s000 jobs"))
+        self.check_size(page)
+        go(page, "jobs")
+        expect(page.locator("main")).to_contain_text(re.compile(r"of 1\s000, worst first"))
+        expect(page.locator(".jobs [data-row]").first).to_contain_text("picky")
+        self.check_size(page)
+        go(page, "stacks")
+        expect(region(page, "251 stacks")).to_contain_text("The filter finds the other 51")
+        self.check_size(page)
+        page.get_by_role("searchbox").fill("zoo")
+        page.get_by_role("link", name="zoo").click()
+        expect(region(page, "Services")).to_contain_text("keeper")
+
+    def test_search_reaches_any_job_and_stack(self):
+        page = self.open()
+        for kind, name in [("job", "app000-db"), ("job", "app249-web"), ("job", "job000"), ("job", "job495"), ("stack", "zoo")]:
+            page.keyboard.press("/")
+            page.get_by_role("combobox").press_sequentially(name)
+            expect(page.get_by_role("option").first.locator(".mono")).to_have_text(name)
+            self.check_size(page)
+            page.keyboard.press("Enter")
+            expect(page).to_have_url(re.compile(f"#/{kind}/root/{name}$"))
+            expect(region(page, "Definition" if kind == "job" else "Services")).to_be_visible()
 
 
 if __name__ == "__main__":

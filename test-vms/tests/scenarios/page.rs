@@ -15,6 +15,17 @@ fn the_page_shows_stacks_diagnoses_volumes_and_quotas() {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
+fn the_page_stays_usable_with_a_thousand_jobs() {
+    let cell = Cell::new("crowd", 2);
+    let mut tests = test_vms::programs::browser::script("tests.py").unwrap();
+    tests.arg("Step2Crowd").env("SLOW_PAGE_TESTS", "1");
+    tests.env("LAB", cell.name()).env("COVEY_LAB", env!("CARGO_BIN_EXE_covey-lab"));
+    assert!(tests.status().unwrap().success());
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn the_page_shows_and_changes_the_cell() {
     let cell = Cell::new("page", 3);
     let mut tests = test_vms::programs::browser::script("tests.py").unwrap();
