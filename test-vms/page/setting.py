@@ -1,4 +1,5 @@
 """The lab in which a team lives its week. `setting.py [NAME]` creates it, deploys examples/notes, and keeps it until it is interrupted.
+With `--empty` after the name, it deploys nothing.
 
 Needs root, $COVEY, `test-vms/scripts/needs ship`, and the Debian and the Caddy that the test in tests/scenarios/page.rs downloads."""
 
@@ -83,6 +84,19 @@ class Setting:
         """Runs a `covey join` command on the bare host."""
         return self.cell.sh(command, SPARE_HOST)
 
+    def run_outside(self, command):
+        """Runs a command on the host that is not in the cell, and returns its output, also if it fails."""
+        return self.cell.sh(command, OUTSIDE, check=False)
+
+    @contextmanager
+    def browser_cut_off(self):
+        """Takes the network of the browser's host down for a while."""
+        self.cell.sh("ip link set eth0 down", OUTSIDE)
+        try:
+            yield
+        finally:
+            self.cell.sh("ip link set eth0 up", OUTSIDE)
+
     def deploy_notes(self):
         """Deploys the stack root/notes from the command line, also at https://notes.test. Writes a note, and backs it up."""
         self.cell.write("notes/compose.yaml", COMPOSE)
@@ -145,10 +159,11 @@ def created(name):
         shutil.rmtree(cell.directory)
 
 
-def main(name="page"):
+def main(name="page", *options):
     on_stop_signals(stop)
     with created(name) as setting:
-        setting.deploy_notes()
+        if "--empty" not in options:
+            setting.deploy_notes()
         print(f"""The lab {name} is ready. Ctrl-C or `kill {os.getpid()}` removes it.
 
 A command:  {COVEY_LAB} --name {name} exec h1 -- covey ps
