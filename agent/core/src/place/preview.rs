@@ -68,6 +68,15 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff
     after.update = None;
     let mut jobs = cell.intent.jobs.clone();
     jobs.insert(job.clone(), Arc::new(DesiredJob::read(job, &Arc::new(after))));
+    // The job may start after one that the same submission creates or starts again.
+    for name in &record.job().unwrap_or_default().after {
+        let awaited = job.sibling(name);
+        if let Some(submitted) = ledger.jobs.get(&awaited)
+            && cell.ledger.jobs.get(&awaited).is_none_or(|before| before.stopped)
+        {
+            jobs.insert(awaited.clone(), Arc::new(DesiredJob::read(&awaited, submitted)));
+        }
+    }
     let mut next = Intent::from_jobs(cell.intent.cell, ledger.applied, jobs);
     next.freeze.clone_from(&ledger.freeze);
     next.mirrors = cell.intent.mirrors.clone();

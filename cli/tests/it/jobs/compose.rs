@@ -351,6 +351,19 @@ services:
 
 #[testing::needs(root, tools)]
 #[test]
+fn a_plan_knows_the_step_that_it_creates() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let file = "services:
+  migrate: { image: 'hello:1' }
+  web: { image: 'hello:1', depends_on: { migrate: { condition: service_completed_successfully } } }
+";
+    let plan = ask_about_shop(&node, "plan", Some(&json!({"read": 0, "files": {"compose.yaml": file}})));
+    let web = plan["diff"]["jobs"][1]["tasks"][0]["text"].as_str().unwrap();
+    assert!(web.contains("shop-migrate") && !web.contains("removed"), "{plan}");
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn a_plan_shows_at_its_line_what_the_change_is_rejected_for() {
     let node = Node::start("cpu=2,memory=2GiB");
     node.run_job("name = 'shop-taken'\ncount = 0\ntask.image = 'hello:1'");
