@@ -78,7 +78,7 @@ impl Survey {
             services.push(StackService {
                 service: job.name.strip_prefix(&prefix).unwrap_or(&job.name).to_owned(),
                 job: Tally { troubled, ..Tally::new(&census, row) }.line_of(&census),
-                depends_on: dependencies(record),
+                depends_on: dependencies(ledger, job, record),
                 is_step: record.runs_once(),
                 update: update.and_then(|update| updates::progress(&census, &update, ledger)),
                 tasks: jobs::worst_tasks(&census, None, MAX_SUMMARY_ITEMS),
@@ -97,11 +97,15 @@ impl Survey {
     }
 }
 
-fn dependencies(record: &JobRecord) -> BTreeMap<String, Condition> {
+fn dependencies(ledger: &Ledger, key: &JobKey, record: &JobRecord) -> BTreeMap<String, Condition> {
     let job = record.job().unwrap_or_default();
     let depends_on = job.templates().flat_map(|task| task.container.depends_on.clone());
-    // `after` has no condition of its own, so a `depends_on` for the same job replaces it.
-    job.after.iter().map(|name| (name.clone(), Condition::Ready)).chain(depends_on).collect()
+    let condition_of_after = |name: &str| match ledger.jobs.get(&key.sibling(name)) {
+        Some(awaited) if awaited.is_batch() => Condition::Succeeded,
+        _ => Condition::Ready,
+    };
+    // A `depends_on` for the same job replaces `after`.
+    job.after.iter().map(|name| (name.clone(), condition_of_after(name))).chain(depends_on).collect()
 }
 
 fn activity(core: &PlacerCore, ledger: &Ledger, key: &StackKey, may_read: MayRead<'_>) -> StackActivity {
