@@ -57,7 +57,7 @@ fn request(route: &Route, inputs: &mut SchemaGenerator) -> Value {
     let mut parameters = Vec::new();
     for name in route.path.split('/').filter_map(placeholder) {
         let mut schema = match name {
-            "index" => json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}),
+            "index" | "release" => json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}),
             "band" => Band::json_schema(inputs).into(),
             _ => json!({"type": "string", "minLength": 1}),
         };

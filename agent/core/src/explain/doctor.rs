@@ -472,7 +472,8 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Problem> {
     found.extend(services.proxy_overload.map(|overload| overload_finding(name, overload)));
     for firewall in firewalls {
         let text = format!("the firewall {} on {name} drops connections to tasks", firewall.name);
-        let means = "tasks on that node may fail to resolve names, to reach other tasks, or to reach the outside";
+        let means =
+            "tasks on that node may fail to resolve names, to reach other tasks, or to reach the outside";
         let hint = firewall.commands.join("; ");
         let problem = broken(ProblemKind::Firewall, vec![name.clone()], text, means, &hint);
         // Nodes with different firewalls need different commands.

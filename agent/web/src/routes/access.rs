@@ -52,6 +52,7 @@ pub(super) fn routes() -> Vec<Route> {
             if role != Role::User {
                 c.client.check_recent_sign_in("adding a node or an admin")?;
             }
+            let secret = Some(token_secret(c, secret)?);
             let address = contact_address(c.ask(calls::ListNodes {}).await?.items);
             let call = |hash| calls::CreateToken { hash, role, name, uses, ttl_ms };
             let Document(mut made) = new_token(c, secret, call).await?;

@@ -8,12 +8,12 @@ use crate::support::{FULL, Site};
 
 const REMOVE: &str = "POST /v1/stacks/-/shop/remove\nIdempotency-Key: 1";
 
-/// A stack with a stopped database, a completed step and a volume, beside another owner's stack of the same name.
+/// A stack with a stopped cache, a completed step and a volume, beside another owner's stack of the same name.
 async fn shop() -> Site {
     let site = Site::start(FULL).await;
     let job = |owner, name, state| json!({"owner": owner, "name": name, "state": state, "labels": {"stack": "shop"}});
     let jobs =
-        [job("ann", "db", "stopped"), job("ann", "migrate", "succeeded"), job("bob", "web", "running")];
+        [job("ann", "cache", "stopped"), job("ann", "migrate", "succeeded"), job("bob", "web", "running")];
     respond(&site, "ListJobs", json!({"items": jobs}));
     respond(&site, "ShowJob", json!({"state": "stopped"}));
     respond(&site, "ListVolumes", json!({"items": [volume("ann", "alive"), volume("bob", "alive")]}));
@@ -21,7 +21,7 @@ async fn shop() -> Site {
 }
 
 fn volume(owner: &str, state: &str) -> Value {
-    json!({"owner": owner, "job": "db", "names": ["data"], "node": "n1", "state": state, "stack": "shop"})
+    json!({"owner": owner, "job": "cache", "names": ["data"], "node": "n1", "state": state, "stack": "shop"})
 }
 
 fn respond(site: &Site, call: &'static str, response: Value) {
@@ -59,7 +59,7 @@ async fn a_removal_that_cannot_be_completed_changes_nothing() {
 async fn starting_a_stack_does_not_repeat_its_steps() {
     let site = shop().await;
     site.status("POST /v1/stacks/-/shop/start").await;
-    assert_eq!(site.calls().last().unwrap()["jobs"]["start_all"]["names"], json!(["db"]));
+    assert_eq!(site.calls().last().unwrap()["jobs"]["start_all"]["names"], json!(["cache"]));
 }
 
 #[tokio::test]

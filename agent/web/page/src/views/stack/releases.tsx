@@ -25,7 +25,7 @@ interface ReleaseProps {
 
 function ChangedJobs({ stack, release: { release } }: ReleaseProps) {
   const { data, error } = usePolled('/v1/stacks/{owner}/{name}/releases/{release}/diff', {
-    path: { ...pathTo(stack), release: String(release) },
+    path: { ...pathTo(stack), release },
     intervalMs: 60_000,
   });
   if (!data) return <Placeholder error={error} rows={2} />;
