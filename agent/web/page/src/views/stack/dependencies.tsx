@@ -23,13 +23,10 @@ const CONDITIONS: Partial<Record<string, string>> = {
 const shortened = (name: string) => (name.length > MAX_LETTERS ? `${name.slice(0, MAX_LETTERS - 1)}…` : name);
 
 /** What a service waits for, such as "db is ready and migrate has succeeded". */
-export function conditionsOf(stack: Stack, { depends_on }: Service): string {
-  const parts = Object.entries(depends_on).map(([job, given]) => {
-    // A step is ready once it has succeeded.
-    const isStep = stack.services.some(({ name, is_step }) => name === job && is_step);
-    const condition = isStep && given === 'ready' ? 'succeeded' : given;
-    return `${serviceName(stack.name, job)} ${CONDITIONS[condition] ?? condition}`;
-  });
+export function conditionsOf(stack: string, { depends_on }: Service): string {
+  const parts = Object.entries(depends_on).map(
+    ([job, condition]) => `${serviceName(stack, job)} ${CONDITIONS[condition] ?? condition}`,
+  );
   return new Intl.ListFormat('en-GB').format(parts);
 }
 
@@ -99,7 +96,7 @@ export function Dependencies({ stack }: { stack: Stack }) {
         <ul class="soft">
           {dependents.map((service) => (
             <li key={service.name}>
-              <code>{service.service}</code> waits until {conditionsOf(stack, service)}.
+              <code>{service.service}</code> waits until {conditionsOf(stack.name, service)}.
             </li>
           ))}
         </ul>

@@ -68,7 +68,7 @@ function Changes({ service }: { service: Service }) {
 
 function Details({ stack, service }: { stack: Stack; service: Service }) {
   const inside = service.cell_addresses ?? [];
-  const conditions = conditionsOf(stack, service);
+  const conditions = conditionsOf(stack.name, service);
   return (
     <div class="details">
       <Buttons>
