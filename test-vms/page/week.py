@@ -339,7 +339,7 @@ def set_a_variable_by_keyboard(week):
     ann = week.ann
     keyboard = ann.page.keyboard
     ann.page.goto(PAGE)
-    expect(ann.button("Search or do")).to_be_visible()
+    expect(ann.button("Search or run")).to_be_visible()
     keyboard.type("ga")
     expect(ann.heading).to_have_text("Stacks")
     ann.press_by_keys(ann.link("notes", ann.main))
@@ -379,10 +379,10 @@ def scale_restart_stop_and_start(week):
     for count in (2, 1):
         ann.manage("worker", "Scale")
         ann.dialog.get_by_role("textbox").fill(str(count))
-        expect(ann.button("Do it")).to_be_enabled()
+        expect(ann.button("Apply")).to_be_enabled()
         if count == 2:
             week.check_view("scale-dialog")
-        ann.submit("Do it")
+        ann.submit("Apply")
         expect(ann.service("worker")).to_contain_text(f"{count}/{count}")
 
     ann.open_stack("Logs")
@@ -576,7 +576,7 @@ def add_and_remove_a_user_who_may_only_look(week):
     ann.go("Users")
     ann.button("Add a user").click()
     ann.field("Name").fill("bob")
-    ann.field("Role").select_option(label="May only look")
+    ann.field("Role").select_option(label="Read-only")
     week.check_view("user-dialog")
     ann.submit("Add the user")
     link = ann.shown("the link")
@@ -693,7 +693,7 @@ def look_at_the_other_views(week):
         ann.page.goto(f"{PAGE}#/{address}")
         expect(ann.main).to_contain_text(text)
         week.check_view(re.match(r"\w+", address)[0])
-    ann.button("Search or do").click()
+    ann.button("Search or run").click()
     ann.dialog.locator("input").fill("notes")
     expect(ann.dialog).to_contain_text("notes-web")
     week.check_view("search")

@@ -125,7 +125,7 @@ function ChangeDialog({ given, remark }: { given: Step[]; remark?: string }) {
       // A new preview discards the error of the last attempt.
       key={attempt}
       title={<Heading steps={given} />}
-      submit="Do it"
+      submit="Apply"
       onSubmit={apply}
       disabled={!plans || obstacle !== null}
       buttons={

@@ -1,7 +1,7 @@
 // Failed requests.
 import type { Refusal } from './types';
 
-export const UNREACHABLE: Refusal = { code: 'no_agent', message: 'the agent does not answer', hint: null };
+export const UNREACHABLE: Refusal = { code: 'no_agent', message: 'the agent is not responding', hint: null };
 
 /** What every request throws. */
 export class ApiError extends Error implements Refusal {

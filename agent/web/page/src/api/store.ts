@@ -288,7 +288,7 @@ export function useSummaryPart<Part>(select: (cell: Schema<'CellSummary'>) => Pa
 /** Why nothing can be changed at the moment, or null. */
 export function useObstacle(): string | null {
   return useSelected(summary, ({ data, error }) => {
-    if (error) return 'The agent does not answer.';
+    if (error) return 'The agent is not responding.';
     return data?.stale ? 'Nothing can be changed while the cell has no placer.' : null;
   });
 }

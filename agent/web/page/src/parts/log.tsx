@@ -370,7 +370,7 @@ export function MergedLog({
       <input
         class="filter"
         type="search"
-        placeholder="only lines with …"
+        placeholder="Filter lines"
         aria-label="Only lines with this text"
         maxLength={200}
         value={search}

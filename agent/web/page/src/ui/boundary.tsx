@@ -9,7 +9,7 @@ import { Command, toast } from './toast';
 async function reload() {
   const response = await fetch('/', { cache: 'no-store' }).catch(() => null);
   if (response?.ok) location.reload();
-  else toast('The agent still does not answer');
+  else toast('The agent is still not responding');
 }
 
 export function LoadFailure() {

@@ -158,9 +158,9 @@ export function Frame({ children }: Children) {
         </a>
         {state.phase !== 'ended' && <Navigation cell={cell} />}
         {cell && (
-          <button class="find" aria-label="Search or do" onClick={search}>
+          <button class="find" aria-label="Search or run" onClick={search}>
             <Icon name="search" />
-            <span>Search or do</span>
+            <span>Search or run</span>
             <kbd aria-hidden="true">/</kbd>
           </button>
         )}

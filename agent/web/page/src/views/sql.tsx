@@ -143,7 +143,7 @@ export default function SqlView({ query: { q: asked = '', table } }: ViewProps) 
 
   return (
     <>
-      <Title heading="SQL" lead="Ask the history of the whole cell, in the dialect of SQLite." />
+      <Title heading="SQL" lead="Query the history of the whole cell, in SQLite's dialect." />
       <Columns aside={<Catalog openTable={table} />}>
         <section class="stack">
           <textarea

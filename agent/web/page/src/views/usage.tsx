@@ -110,7 +110,7 @@ function ApplyButton({ advice }: { advice: Advice }) {
   if (advice.advice === 'not_enough_history') return <span class="faint opt">too little history</span>;
   const limits = newLimits(advice);
   if (limits.length === 0) return null;
-  const remark = 'a later covey run of the job file sets the limits of that file again';
+  const remark = 'change the job file too, or the next `covey run` restores its limits';
   return <ActionButton label="Apply" command={covey('set', nameOf(advice), ...limits)} remark={remark} />;
 }
 
@@ -178,7 +178,7 @@ function WasteTable({ usage, allAdvice }: { usage: Schema<'Usage'>; allAdvice: A
                 <th class="wide opt">share of {amount(resource, largest(resource))}</th>
                 <th class="num">{resource.title}</th>
                 <th class="num">request</th>
-                {hasAdvice && <th class="num opt">would do</th>}
+                {hasAdvice && <th class="num opt">recommended</th>}
               </>
             ))}
             {hasAdvice && (

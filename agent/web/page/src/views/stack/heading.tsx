@@ -26,7 +26,8 @@ const VERBS = {
   },
   stop: {
     done: 'Stopping',
-    effect: 'Each stops after those that need it, and stays stopped until you start it. The data is kept.',
+    effect:
+      'Each service stops after the services that depend on it, and stays stopped until you start it. The data is kept.',
   },
   start: {
     done: 'Starting',

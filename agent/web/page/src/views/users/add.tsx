@@ -8,7 +8,7 @@ import { Command, FormDialog, InfoDialog, Select, TextInput } from '../../ui';
 const ROLES = [
   ['user', 'User'],
   ['admin', 'Admin'],
-  ['reader', 'May only look'],
+  ['reader', 'Read-only'],
 ] as const;
 
 const ROLE_HINTS = {

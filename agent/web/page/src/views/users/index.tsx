@@ -82,7 +82,7 @@ function BrowsersButton({ name, count }: { name: string; count: number }) {
 
 function roleOf({ user }: Owner) {
   if (!user) return <span class="faint">no login</span>;
-  return user.read_only ? 'may only look' : user.role;
+  return user.read_only ? 'read-only' : user.role;
 }
 
 export default function UsersView() {
