@@ -534,6 +534,7 @@ def follow_a_repository(week):
     ann.link("New stack").click()
     ann.link("From a git URL").click()
     ann.field("Repository URL").fill(GIT_URL)
+    ann.field("Domain").fill(SHOP_DOMAIN)
     week.check_view("new-stack-from-git")
     ann.button("Follow the repository").click()
     expect(ann.page.locator(".failure")).to_contain_text("was not released")
@@ -680,9 +681,9 @@ def look_at_the_other_views(week):
         "nodes": "h3",
         "node/h1": "Events",
         "events": "notes-",
-        "usage": "ann",
+        "usage": "notes-worker",
         "sql?q=select 6 * 7": "42",
-        "updates": "Updates",
+        "updates": "No update is under way",
         "volumes": "notes-db",
         "volume/ann/notes-db/0": "Browse",
         "secrets": "notes.mail",
@@ -724,10 +725,11 @@ def read_the_audit_log(week):
         r"secret set .*notes\.mail",
         r"rollback",
         r"exec .*notes-cache",
-        r"restore .*notes-db",
+        r"volume restore ann/notes-db/0",
+        r"volume rm ann/notes-db/0",
         r"user rm bob",
     ]
-    fail_on([action for action in actions if not re.search(rf" ann +done .*{action}", log)], f"{log}\nthe audit log lacks")
+    fail_on([action for action in actions if not re.search(rf" ann +(done|allowed) .*{action}", log)], f"{log}\nthe audit log lacks")
     assert not any(value in log for value in [*VARIABLES.values(), "hunter2"]), log
     assert re.search(r" bob +denied ", week.setting.cell.covey("report audit --user bob"))
 
