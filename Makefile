@@ -14,7 +14,7 @@ PROGRAMS   := covey covey-lab covey-hello
 # Tools that test-vms/scripts/needs has installed.
 CACHE      := $(or $(COVEY_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/covey)
 export COVEY_CACHE := $(CACHE)
-export PATH := $(PATH):$(CACHE)/tools/bin:$(CACHE)/tools/mdbook/bin
+export PATH := $(CACHE)/tools/node/bin:$(PATH):$(CACHE)/tools/bin:$(CACHE)/tools/mdbook/bin
 needs      := @test-vms/scripts/needs
 
 # Tests create containers and virtual machines, which needs root. For other users sudo runs the built tests, but not the compiler.
@@ -69,7 +69,6 @@ NPM_STAMP   := $(PAGE)/node_modules/.package-lock.json
 PAGE_STAMP  := $(PAGE)/node_modules/.built
 # The directories are listed too, because their times show that a file was deleted.
 PAGE_INPUTS := agent/web/openapi.json $(wildcard $(PAGE)/*.json $(PAGE)/*.mjs $(PAGE)/*.html) $(shell find $(PAGE)/src)
-MAKE_PAGE   := $(MAKE) --no-print-directory page
 
 page: $(PAGE_STAMP)
 	@:
@@ -192,9 +191,7 @@ test-arm:
 demo:
 	$(needs) demo
 	$(needs) build
-# covey-lab does not contain the page, so it compiles while Node.js is installed. The pipe carries no data: it runs both commands
-# at once, and fails if either fails.
-	@$(MAKE_PAGE) >&2 | cargo build --locked --workspace --bin covey-lab
+	@$(MAKE) --no-print-directory page
 	cargo build --locked --workspace $(PROGRAMS:%=--bin %)
 	@$(AS_ROOT) env COVEY=$(QUICK)/covey test-vms/demo/three-nodes $(if $(filter 1,$(KEEP)),--keep)
 
@@ -261,8 +258,10 @@ soak: build test-programs
 export KEEP
 fresh: export COMMAND := $(value RUN)
 fresh:
+	$(needs) page
 	$(needs) fresh
-	@$(AS_ROOT) test-vms/scripts/fresh "$$COMMAND"
+# sudo replaces PATH, so the script could not find a Node.js in the user's home directory.
+	@$(AS_ROOT) env NODE="$$(node --print process.execPath)" NPM="$$(command -v npm)" test-vms/scripts/fresh "$$COMMAND"
 
 # One after another, because each needs all CPUs. 10 rounds of the scenario `linearizable` have 20 crashes.
 long:

@@ -21,5 +21,8 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       # The tests start containers, for which the Makefile uses sudo.
       - run: .ci/run

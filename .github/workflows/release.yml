@@ -33,6 +33,9 @@ jobs:
       - name: Check that the tag matches the version
         run: test "$GITHUB_REF_NAME" = "v$(packaging/version)"
       - run: rustup toolchain install
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - run: make dist
       - run: target/dist/covey-${{ matrix.arch }} --version
       - uses: actions/upload-artifact@v4
@@ -60,6 +63,9 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       # The job for Linux checks the types.
       - name: Build the page
         working-directory: agent/web/page
@@ -88,6 +94,9 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - name: Install the tools
         run: |
           test-vms/scripts/needs release
