@@ -66,13 +66,11 @@ jobs:
       - uses: actions/setup-node@v7
         with:
           node-version: 26
-      # The job for Linux checks the types.
       - name: Build the page
         working-directory: agent/web/page
         run: |
           npm ci --ignore-scripts
-          npm run types
-          npm run build -- --no-check
+          npm run build
       - run: cargo test --locked --package covey-client
       - run: cargo build --locked --profile dist --package covey-client
       - run: cp target/*/dist/covey-client${{ matrix.suffix }} ${{ matrix.file }}

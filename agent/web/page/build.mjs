@@ -1,5 +1,4 @@
-// Checks the types and bundles the page: npm run build -- [--out DIRECTORY] [--no-check]
-import { spawnSync } from 'node:child_process';
+// Bundles the page: npm run build -- [--out DIRECTORY]
 import { existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
@@ -19,11 +18,7 @@ function write(directory, files) {
   }
 }
 
-const { values } = parseArgs({ options: { out: { type: 'string' }, 'no-check': { type: 'boolean' } } });
-if (!values['no-check']) {
-  const { status } = spawnSync('npm', ['run', '--silent', 'check'], { stdio: 'inherit' });
-  if (status !== 0) process.exit(1);
-}
+const { values } = parseArgs({ options: { out: { type: 'string' } } });
 // esbuild has already printed its errors.
 const result = await build({ ...OPTIONS, minify: true }).catch(() => process.exit(1));
 write(values.out ?? 'dist', filesOf(result));

@@ -1,0 +1,2 @@
+// esbuild bundles the imported style sheets, and reports those that are missing.
+declare module '*.css' {}
