@@ -25,7 +25,7 @@ function SignedIn() {
   useObserved(sessionState);
   useLayoutEffect(listenToKeys, []);
   useEffect(prepareSearch, []);
-  useEffect(() => closeDialogs, []);
+  useLayoutEffect(() => closeDialogs, []);
   return (
     <>
       <CurrentView />

@@ -33,7 +33,7 @@ export function useRerender(): () => void {
 /** Returns plain data that is derived from `source`, and re-renders when that data changes. */
 export function useSelected<T, Part>(source: Observable<T>, select: (value: T) => Part): Part {
   const rerender = useRerender();
-  const latest = useRef<{ select: typeof select; part: Part }>();
+  const latest = useRef<{ select: typeof select; part: Part }>(undefined);
   const part = share(latest.current?.part, select(source.value));
   latest.current = { select, part };
   useLayoutEffect(() => {

@@ -1,6 +1,6 @@
 // The cell as a map: a square for each node, a block for each rack, a row for each zone. All squares of one colour
 // are one path, and the pointer finds its node by arithmetic, so the number of elements does not depend on the nodes.
-import type { JSX } from 'preact';
+import type { TargetedMouseEvent } from 'preact';
 import { useState } from 'preact/hooks';
 import type { Schema } from '../api';
 import { link, navigate, useAddress } from '../lib/address';
@@ -89,7 +89,7 @@ function layOut(racks: Schema<'Rack'>[], width: number): Layout {
   return layout;
 }
 
-function nodeAt({ blocks, pitch }: Layout, event: JSX.TargetedMouseEvent<SVGSVGElement>): Pointed | null {
+function nodeAt({ blocks, pitch }: Layout, event: TargetedMouseEvent<SVGSVGElement>): Pointed | null {
   const { left, top } = event.currentTarget.getBoundingClientRect();
   for (const { x, y, columns, nodes, first } of blocks) {
     const column = Math.floor((event.clientX - left - x) / pitch);

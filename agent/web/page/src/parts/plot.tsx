@@ -1,6 +1,6 @@
 // A graph of one resource. Usage, reservation and request share a scale; all graphs share the pointer's time.
-import type { ComponentChildren, JSX } from 'preact';
-import { useEffect } from 'preact/hooks';
+import type { ComponentChildren, TargetedPointerEvent } from 'preact';
+import { useLayoutEffect } from 'preact/hooks';
 import type { Schema } from '../api';
 import { dayAndTime, timeOfDay, weekday, zoneOffset } from '../lib/format';
 import { Observable, useObserved } from '../lib/observable';
@@ -202,9 +202,9 @@ export function Graph({ name, caption, height, curves, empty, ...scale }: GraphP
   const used = lastOf(curves?.lines.usage ?? []);
   const shown = used === undefined ? undefined : curves;
   const leave = () => pointedTime.set(null);
-  useEffect(() => leave, []);
+  useLayoutEffect(() => leave, []);
 
-  function point({ currentTarget, clientX }: JSX.TargetedPointerEvent<HTMLElement>) {
+  function point({ currentTarget, clientX }: TargetedPointerEvent<HTMLElement>) {
     if (!shown) return;
     const box = currentTarget.getBoundingClientRect();
     pointedTime.set(shown.startMs + (lengthOf(shown) * (clientX - box.left)) / (box.width - LABELS_WIDTH));

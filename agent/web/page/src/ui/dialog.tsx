@@ -1,5 +1,5 @@
 // Modal dialogs. They are rendered outside the view, so they stay open when the row that opened them goes away.
-import { type ComponentChildren, type JSX, createContext } from 'preact';
+import { type ComponentChildren, type TargetedMouseEvent, createContext } from 'preact';
 import { useContext, useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { refusalOf } from '../api';
 import { address, pathOf } from '../lib/address';
@@ -74,7 +74,7 @@ export function Dialog({ title, kind, children }: DialogProps) {
     target,
     clientX: x,
     clientY: y,
-  }: JSX.TargetedMouseEvent<HTMLDialogElement>) {
+  }: TargetedMouseEvent<HTMLDialogElement>) {
     const box = dialog.getBoundingClientRect();
     const isOutside = target === dialog && (x < box.left || x > box.right || y < box.top || y > box.bottom);
     // A stray click must not discard what was typed, or a token that is shown only once.

@@ -135,7 +135,10 @@ type Native<Tag extends 'input' | 'textarea'> = Omit<JSX.IntrinsicElements[Tag],
 /** The fields hold names and code, which the browser must not correct. */
 const VERBATIM = { autocomplete: 'off', autocapitalize: 'off', spellcheck: false } as const;
 
-export function TextInput({ label, hint, onChange, ...rest }: Controlled<string> & Native<'input'>) {
+/** Preact allows a role only with certain types, which it cannot check after a spread. */
+type TextInputProps = Controlled<string> & Omit<Native<'input'>, 'role' | 'type'>;
+
+export function TextInput({ label, hint, onChange, ...rest }: TextInputProps) {
   return (
     <Field label={label} hint={hint}>
       {(ties) => (

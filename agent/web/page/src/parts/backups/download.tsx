@@ -1,5 +1,5 @@
 // Downloads a file of a backup. The request needs the key, so the page receives the file before it offers it.
-import { useEffect, useState } from 'preact/hooks';
+import { useLayoutEffect, useState } from 'preact/hooks';
 import { ApiError, type Refusal, type Schema, refusalOf, request, urlOf } from '../../api';
 import { type TaskPath, taskPath } from '../../lib/address';
 import { printable, size } from '../../lib/format';
@@ -80,7 +80,7 @@ export function DownloadDialog(source: Source) {
     }
   }
 
-  useEffect(() => {
+  useLayoutEffect(() => {
     const transfer = new AbortController();
     download(transfer);
     return () => transfer.abort();

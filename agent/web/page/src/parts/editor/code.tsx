@@ -71,7 +71,7 @@ function marks(text: Text, messages: Message[], severity: Diagnostic['severity']
 export default function Code(props: CodeProps) {
   const { value, errors, notes, jump } = props;
   const frame = useRef<HTMLDivElement>(null);
-  const editor = useRef<EditorView>();
+  const editor = useRef<EditorView>(undefined);
   const latest = useRef(props);
   latest.current = props;
 
