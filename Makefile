@@ -68,7 +68,7 @@ NPM         := npm --prefix $(PAGE) --no-update-notifier
 NPM_STAMP   := $(PAGE)/node_modules/.package-lock.json
 PAGE_STAMP  := $(PAGE)/node_modules/.built
 # The directories are listed too, because their times show that a file was deleted.
-PAGE_INPUTS := agent/web/openapi.json $(wildcard $(PAGE)/*.json $(PAGE)/*.mjs $(PAGE)/*.html) $(shell find $(PAGE)/src)
+PAGE_INPUTS := agent/web/openapi.json $(wildcard $(PAGE)/*.json $(PAGE)/*.ts $(PAGE)/*.html) $(shell find $(PAGE)/src)
 
 page: $(PAGE_STAMP)
 	@:

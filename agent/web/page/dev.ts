@@ -1,12 +1,18 @@
 // Serves the page with live reload, and forwards /v1 to a running `covey ui`.
-import { createServer, request } from 'node:http';
+import {
+  type IncomingHttpHeaders,
+  type IncomingMessage,
+  type ServerResponse,
+  createServer,
+  request,
+} from 'node:http';
 import { connect } from 'node:net';
 import { extname } from 'node:path';
-import { pipeline } from 'node:stream';
-import { context } from 'esbuild';
-import { OPTIONS, filesOf } from './bundle.mjs';
+import { type Duplex, pipeline } from 'node:stream';
+import { type BuildResult, type Plugin, context } from 'esbuild';
+import { OPTIONS, filesOf } from './bundle.ts';
 
-const TYPES = { '.html': 'text/html', '.css': 'text/css', '.js': 'text/javascript' };
+const TYPES: Record<string, string> = { '.html': 'text/html', '.css': 'text/css', '.js': 'text/javascript' };
 const RELOAD = "new EventSource('/changes').onmessage = () => location.reload();";
 
 if (!process.argv[2]?.startsWith('http://')) {
@@ -15,20 +21,20 @@ if (!process.argv[2]?.startsWith('http://')) {
 }
 const agent = new URL(process.argv[2]);
 const own = new URL(`http://127.0.0.1:${process.env.PORT ?? 5173}`);
-const browsers = new Set();
-let files = new Map();
+const browsers = new Set<ServerResponse>();
+let files = new Map<string, string>();
 
 /** The agent cannot recognize other sites after the headers are rewritten, so this server rejects them. */
-function isForeign({ headers }) {
+function isForeign({ headers }: IncomingMessage) {
   return headers.host !== own.host || (headers.origin ?? own.origin) !== own.origin;
 }
 
-const rewritten = (headers) => ({ ...headers, host: agent.host, origin: agent.origin });
+const rewritten = (headers: IncomingHttpHeaders) => ({ ...headers, host: agent.host, origin: agent.origin });
 
-function forward(incoming, response) {
+function forward(incoming: IncomingMessage, response: ServerResponse) {
   const options = { method: incoming.method, path: incoming.url, headers: rewritten(incoming.headers) };
   const outgoing = request(agent.origin, options, (answer) => {
-    response.writeHead(answer.statusCode, answer.headers).flushHeaders();
+    response.writeHead(answer.statusCode ?? 502, answer.headers).flushHeaders();
     pipeline(answer, response, () => {});
   });
   outgoing.on('error', () => response.destroy());
@@ -36,7 +42,7 @@ function forward(incoming, response) {
   incoming.pipe(outgoing);
 }
 
-function forwardWebSocket(incoming, socket, head) {
+function forwardWebSocket(incoming: IncomingMessage, socket: Duplex, head: Buffer) {
   if (isForeign(incoming)) return socket.destroy();
   const headers = Object.entries(rewritten(incoming.headers)).map(([name, value]) => `${name}: ${value}\r\n`);
   const upstream = connect(Number(agent.port), agent.hostname);
@@ -45,27 +51,28 @@ function forwardWebSocket(incoming, socket, head) {
   pipeline(socket, upstream, socket, () => {});
 }
 
-function serve(incoming, response) {
+function serve(incoming: IncomingMessage, response: ServerResponse) {
+  const { url = '/' } = incoming;
   if (isForeign(incoming)) return response.writeHead(403).end(`Use ${own.origin}\n`);
-  if (incoming.url.startsWith('/v1/')) return forward(incoming, response);
-  if (incoming.url === '/changes') {
+  if (url.startsWith('/v1/')) return forward(incoming, response);
+  if (url === '/changes') {
     response.writeHead(200, { 'content-type': 'text/event-stream' }).flushHeaders();
     browsers.add(response);
     return response.on('close', () => browsers.delete(response));
   }
-  const name = incoming.url.slice(1) || 'index.html';
+  const name = url.slice(1) || 'index.html';
   if (!files.has(name)) return response.writeHead(404).end();
   response.writeHead(200, { 'content-type': `${TYPES[extname(name)]}; charset=utf-8` }).end(files.get(name));
 }
 
-function publish(result) {
+function publish(result: BuildResult) {
   if (result.errors.length > 0) return;
   files = filesOf(result);
   files.set('main.js', RELOAD + files.get('main.js'));
   for (const browser of browsers) browser.write('data: changed\n\n');
 }
 
-const plugins = [{ name: 'publish', setup: (build) => build.onEnd(publish) }];
+const plugins: Plugin[] = [{ name: 'publish', setup: (build) => build.onEnd(publish) }];
 const bundler = await context({ ...OPTIONS, sourcemap: 'inline', plugins });
 await bundler.watch();
 createServer(serve)

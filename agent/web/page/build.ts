@@ -3,10 +3,10 @@ import { existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { build } from 'esbuild';
-import { OPTIONS, filesOf } from './bundle.mjs';
+import { OPTIONS, filesOf } from './bundle.ts';
 
 /** Leaves unchanged files alone, because cargo recompiles the agent when their times change. */
-function write(directory, files) {
+function write(directory: string, files: Map<string, string>) {
   mkdirSync(directory, { recursive: true });
   for (const [name, text] of files) {
     const path = join(directory, name);
