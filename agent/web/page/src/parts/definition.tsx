@@ -14,7 +14,7 @@ const HIDDEN_VALUE = /"\(hidden: [^"]*\)"/g;
 
 function addressList(addresses: string[] = []) {
   const lines = addresses.map((address) => (
-    <div key={address}>
+    <div key={address} class="address-line">
       <AddressLink address={address} />
     </div>
   ));
