@@ -32,11 +32,13 @@ export function withCode(text: string): ComponentChildren {
   return text.split(/`([^`]+)`/).map((part, i) => (i % 2 ? <code>{part}</code> : part));
 }
 
+/** Adds only the full stop, for a message that may begin with any name. */
+export const withFullStop = (text: string) => withCode(/[.!?]$/.test(text) ? text : `${text}.`);
+
 /** Adds the capital letter and the full stop. A name such as `web/0` or `h2` keeps its spelling. */
 export function sentence(text: string | null | undefined): ComponentChildren {
   if (!text) return '';
-  const begun = /^(?!covey )[a-z]+[ ,:]/.test(text) ? capital(text) : text;
-  return withCode(/[.!?]$/.test(text) ? begun : `${begun}.`);
+  return withFullStop(/^(?!covey )[a-z]+[ ,:]/.test(text) ? capital(text) : text);
 }
 
 /** Up to three names of nodes, or their number. */

@@ -2,7 +2,7 @@
 import '../../css/editor.css';
 import type { ComponentChildren } from 'preact';
 import { type Schema, refusalOf } from '../../api';
-import { plural, sentence } from '../../lib/format';
+import { plural, sentence, withFullStop } from '../../lib/format';
 import {
   Button,
   type Children,
@@ -51,11 +51,13 @@ function Place({ message, onJump }: { message: Message } & Jumping) {
 
 function Messages({ list, tone, onJump }: { list: Message[]; tone: 'bad' | 'soft' } & Jumping) {
   if (list.length === 0) return null;
+  // A note often begins with the name of a service or a volume.
+  const format = tone === 'bad' ? sentence : withFullStop;
   return (
     <ul class={`plan-messages ${tone}`} aria-label={tone === 'bad' ? 'Errors' : 'Notes'}>
       {list.map((message) => (
         <li>
-          {message.line != null && <Place message={message} onJump={onJump} />} {sentence(message.message)}{' '}
+          {message.line != null && <Place message={message} onJump={onJump} />} {format(message.message)}{' '}
           {sentence(message.hint)}
         </li>
       ))}
