@@ -19,7 +19,7 @@ from cell import Cell, Failure
 from kinds.traffic import CACHE, answers, prepare_proxy
 from run import on_stop_signals, stop
 
-PREFIX = CACHE / "login-1"
+PREFIX = CACHE / "login-2"
 # Has Playwright. `test-vms/scripts/needs test` installs it.
 PYTHON = CACHE / "tools/python/bin/python3"
 PAGE = "/cgi-bin/who?page=1"
@@ -67,9 +67,9 @@ ports = ["http=8080"]
 def install():
     if (PREFIX / "node_modules/oidc-provider").exists():
         return
-    subprocess.run(["micromamba", "create", "-qy", "-p", PREFIX, "-c", "conda-forge", "oauth2-proxy=7", "nodejs=22"], check=True)
+    subprocess.run(["micromamba", "create", "-qy", "-p", PREFIX, "-c", "conda-forge", "oauth2-proxy=7", "nodejs=26"], check=True)
     environment = os.environ | {"PATH": f"{PREFIX}/bin:{os.environ['PATH']}"}
-    subprocess.run(["npm", "install", "--ignore-scripts", "--prefix", PREFIX, "oidc-provider@9.16.1"], env=environment, check=True)
+    subprocess.run(["npm", "install", "--ignore-scripts", "--prefix", PREFIX, "oidc-provider@9.17.0"], env=environment, check=True)
 
 
 def load_images(cell):
