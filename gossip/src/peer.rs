@@ -110,10 +110,10 @@ mod tests {
     #[test]
     fn small_on_the_wire() {
         let v4 = Peer::new(NodeId(u64::MAX), "10.0.0.1:7946".parse().unwrap(), 300);
-        assert_eq!(postcard::to_allocvec(&v4).unwrap().len(), 18);
+        assert_eq!(postcard::to_vec(&v4).unwrap().len(), 18);
         let addr = "[2001:db8::1]:65535".parse().unwrap();
         let longest = Peer { id: NodeId(u64::MAX), epoch: u64::MAX, rejoins: u32::MAX, addr };
-        let bytes = postcard::to_allocvec(&longest).unwrap();
+        let bytes = postcard::to_vec(&longest).unwrap();
         assert!(bytes.len() <= 64, "{} bytes", bytes.len());
         assert_eq!(postcard::from_bytes::<Peer>(&bytes).unwrap(), longest);
     }

@@ -219,7 +219,8 @@ fn from_pem<T: PemObject>(pem: &str, what: &'static str) -> Result<T, TlsError> 
 
 /// Returns the crypto provider. It is always passed explicitly, because using the process default panics if a
 /// dependency enables a second provider.
-fn provider() -> Arc<CryptoProvider> {
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but it needs no further C library")]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -110,7 +110,7 @@ fn lock_holder(bundle: &Bundle) -> io::Result<Option<i32>> {
     // SAFETY: all zeroes is a valid flock: the whole file.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::F_WRLCK as libc::c_short;
-    fcntl(file.as_raw_fd(), FcntlArg::F_GETLK(&mut lock))?;
+    fcntl(&file, FcntlArg::F_GETLK(&mut lock))?;
     Ok((lock.l_type != libc::F_UNLCK as libc::c_short && lock.l_pid > 0).then_some(lock.l_pid))
 }
 

@@ -7,12 +7,12 @@
 use std::ffi::{CStr, CString};
 use std::fs;
 use std::io;
-use std::os::fd::{AsRawFd as _, RawFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
 
-use nix::dir::Dir;
+use nix::dir::{Dir, OwningIter};
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, renameat};
+use nix::fcntl::{AT_FDCWD, OFlag, openat, renameat};
 use nix::sys::stat::{Mode, fstat, mkdirat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use oci_image::project_id::ProjectId;
@@ -35,46 +35,50 @@ pub fn delete(dir: &Path) -> io::Result<()> {
 
 /// Like `delete`, but keeps `dir` itself.
 pub fn empty(dir: &Path) -> io::Result<()> {
-    let mut top = Dir::open(dir, OPEN, Mode::empty())?;
-    let mut heap = Heap { top: top.as_raw_fd(), dir: None, count: 0 };
-    heap.empty(&mut top, MAX_DEPTH_IN_PLACE)?;
-    let Some((name, dir)) = heap.dir.as_ref().map(|(name, dir)| (name.clone(), dir.as_raw_fd())) else {
-        return Ok(());
-    };
+    let top = openat(AT_FDCWD, dir, OPEN, Mode::empty())?;
+    let mut heap = Heap { top: top.as_fd(), dir: None, count: 0 };
+    heap.empty(top.as_fd(), MAX_DEPTH_IN_PLACE)?;
+    let Some((name, dir)) = &heap.dir else { return Ok(()) };
+    let name = name.clone();
+    let dir = dir.try_clone()?;
     let mut deleted = 0;
     while deleted < heap.count {
         deleted += 1;
-        heap.delete(dir, &CString::new(deleted.to_string())?, MAX_DEPTH_IN_PLACE)?;
+        heap.delete(dir.as_fd(), &CString::new(deleted.to_string())?, MAX_DEPTH_IN_PLACE)?;
     }
-    Ok(unlinkat(Some(heap.top), name.as_c_str(), UnlinkatFlags::RemoveDir)?)
+    Ok(unlinkat(heap.top, name.as_c_str(), UnlinkatFlags::RemoveDir)?)
 }
 
-fn open(parent: RawFd, name: &CStr) -> nix::Result<Dir> {
-    Dir::openat(Some(parent), name, OPEN | OFlag::O_NOFOLLOW, Mode::empty())
+fn open(parent: BorrowedFd<'_>, name: &CStr) -> nix::Result<OwnedFd> {
+    openat(parent, name, OPEN | OFlag::O_NOFOLLOW, Mode::empty())
+}
+
+fn entries(dir: BorrowedFd<'_>) -> io::Result<OwningIter> {
+    Ok(Dir::from_fd(dir.try_clone_to_owned()?)?.into_iter())
 }
 
 /// A holding area for deeply nested, non-empty directories. They are moved into it and numbered from 1.
-struct Heap {
-    top: RawFd,
+struct Heap<'a> {
+    top: BorrowedFd<'a>,
     /// The holding directory and its name in `top`. It is created on demand, since most containers do not
     /// need one.
-    dir: Option<(CString, Dir)>,
+    dir: Option<(CString, OwnedFd)>,
     count: u64,
 }
 
-impl Heap {
-    /// Delete the files in `dir`, and directories down to `levels`. Moves deeper directories that are not empty.
-    fn empty(&mut self, dir: &mut Dir, levels: usize) -> io::Result<()> {
-        let parent = dir.as_raw_fd();
-        for entry in dir.iter() {
+impl Heap<'_> {
+    /// Delete the files in `parent`, and directories down to `levels`. Moves deeper directories that are not empty.
+    fn empty(&mut self, parent: BorrowedFd<'_>, levels: usize) -> io::Result<()> {
+        let is_top = parent.as_raw_fd() == self.top.as_raw_fd();
+        for entry in entries(parent)? {
             let entry = entry?;
             let name = entry.file_name();
-            let is_heap = parent == self.top && self.dir.as_ref().is_some_and(|(own, _)| **own == *name);
+            let is_heap = is_top && self.dir.as_ref().is_some_and(|(own, _)| **own == *name);
             if is_heap || matches!(name.to_bytes(), b"." | b"..") {
                 continue;
             }
-            match unlinkat(Some(parent), name, UnlinkatFlags::NoRemoveDir) {
-                Err(Errno::EISDIR) if unlinkat(Some(parent), name, UnlinkatFlags::RemoveDir).is_ok() => {}
+            match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
+                Err(Errno::EISDIR) if unlinkat(parent, name, UnlinkatFlags::RemoveDir).is_ok() => {}
                 Err(Errno::EISDIR) if levels > 0 => self.delete(parent, name, levels - 1)?,
                 Err(Errno::EISDIR) => match self.take(parent, name) {
                     Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => {
@@ -88,19 +92,19 @@ impl Heap {
         Ok(())
     }
 
-    fn delete(&mut self, parent: RawFd, name: &CStr, levels: usize) -> io::Result<()> {
-        self.empty(&mut open(parent, name)?, levels)?;
-        Ok(unlinkat(Some(parent), name, UnlinkatFlags::RemoveDir)?)
+    fn delete(&mut self, parent: BorrowedFd<'_>, name: &CStr, levels: usize) -> io::Result<()> {
+        self.empty(open(parent, name)?.as_fd(), levels)?;
+        Ok(unlinkat(parent, name, UnlinkatFlags::RemoveDir)?)
     }
 
-    fn take(&mut self, parent: RawFd, name: &CStr) -> io::Result<()> {
+    fn take(&mut self, parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
         let (_, dir) = match &mut self.dir {
             Some(made) => made,
             none => none.insert(new_directory(self.top)?),
         };
         let number = (self.count + 1).to_string();
-        let heap: &Dir = dir;
-        let rename = || renameat(Some(parent), name, Some(heap.as_raw_fd()), number.as_str());
+        let heap: &OwnedFd = dir;
+        let rename = || renameat(parent, name, heap, number.as_str());
         match rename() {
             // The tree contains several quota projects.
             Err(Errno::EXDEV) => {
@@ -123,57 +127,56 @@ struct Level {
 }
 
 impl Level {
-    fn delete_files(dir: &mut Dir, name: CString) -> io::Result<Level> {
-        let fd = dir.as_raw_fd();
+    fn delete_files(dir: BorrowedFd<'_>, name: CString) -> io::Result<Level> {
         let mut subdirectories = Vec::new();
-        for entry in dir.iter() {
+        for entry in entries(dir)? {
             let entry = entry?;
             if matches!(entry.file_name().to_bytes(), b"." | b"..") {
                 continue;
             }
-            match unlinkat(Some(fd), entry.file_name(), UnlinkatFlags::NoRemoveDir) {
+            match unlinkat(dir, entry.file_name(), UnlinkatFlags::NoRemoveDir) {
                 Err(Errno::EISDIR) => subdirectories.push(entry.file_name().to_owned()),
                 other => other?,
             }
         }
-        let stat = fstat(fd)?;
+        let stat = fstat(dir)?;
         Ok(Level { name, device: stat.st_dev, inode: stat.st_ino, subdirectories })
     }
 }
 
 /// Deletes a directory on a file system that has no room for a [`Heap`]. It keeps one directory open, and returns
 /// through `..`. Unlike a heap, it needs memory for each directory, so it is only the fallback.
-fn delete_without_space(parent: RawFd, name: &CStr) -> io::Result<()> {
+fn delete_without_space(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     let mut dir = open(parent, name)?;
-    let mut level = Level::delete_files(&mut dir, name.to_owned())?;
+    let mut level = Level::delete_files(dir.as_fd(), name.to_owned())?;
     let mut ancestors: Vec<Level> = Vec::new();
     loop {
         if let Some(next) = level.subdirectories.pop() {
-            dir = open(dir.as_raw_fd(), &next)?;
+            dir = open(dir.as_fd(), &next)?;
             ancestors.push(level);
-            level = Level::delete_files(&mut dir, next)?;
+            level = Level::delete_files(dir.as_fd(), next)?;
             continue;
         }
         let Some(above) = ancestors.pop() else {
-            return Ok(unlinkat(Some(parent), name, UnlinkatFlags::RemoveDir)?);
+            return Ok(unlinkat(parent, name, UnlinkatFlags::RemoveDir)?);
         };
-        dir = open(dir.as_raw_fd(), c"..")?;
+        dir = open(dir.as_fd(), c"..")?;
         // After a container has moved the directory up, `..` could lead out of the tree.
-        let stat = fstat(dir.as_raw_fd())?;
+        let stat = fstat(&dir)?;
         if stat.st_dev != above.device || stat.st_ino != above.inode {
             return Err(io::Error::other("a directory was moved while it was being deleted"));
         }
-        unlinkat(Some(dir.as_raw_fd()), level.name.as_c_str(), UnlinkatFlags::RemoveDir)?;
+        unlinkat(&dir, level.name.as_c_str(), UnlinkatFlags::RemoveDir)?;
         level = above;
     }
 }
 
 /// Creates a directory with an unused name. The container may already have taken any fixed name.
-fn new_directory(parent: RawFd) -> io::Result<(CString, Dir)> {
+fn new_directory(parent: BorrowedFd<'_>) -> io::Result<(CString, OwnedFd)> {
     let mut number = 0_u64;
     loop {
         let name = CString::new(format!(".deleted{number}"))?;
-        match mkdirat(Some(parent), name.as_c_str(), Mode::S_IRWXU) {
+        match mkdirat(parent, name.as_c_str(), Mode::S_IRWXU) {
             Err(Errno::EEXIST) => number += 1,
             made => return Ok(made.and_then(|()| open(parent, &name)).map(|dir| (name, dir))?),
         }
@@ -204,11 +207,9 @@ mod tests {
         let mut at = fs::File::open(dir.join("upper")).unwrap();
         let mode = Mode::from_bits_truncate(0o700);
         for _ in 0..5_000 {
-            mkdirat(Some(at.as_raw_fd()), "d", mode).unwrap();
+            mkdirat(&at, "d", mode).unwrap();
             let flags = OFlag::O_DIRECTORY | OFlag::O_RDONLY;
-            let fd = nix::fcntl::openat(Some(at.as_raw_fd()), "d", flags, Mode::empty()).unwrap();
-            // SAFETY: the descriptor is new and has no other owner.
-            at = unsafe { std::os::fd::FromRawFd::from_raw_fd(fd) };
+            at = openat(&at, "d", flags, Mode::empty()).unwrap().into();
         }
         delete(&dir).unwrap();
         assert!(!dir.exists() && kept.join("file").exists());

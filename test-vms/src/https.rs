@@ -27,6 +27,7 @@ impl Client {
     pub fn trusting(authority: &str) -> io::Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authority.as_bytes()).flatten());
+        #[expect(deprecated, reason = "ring is the only provider in the binary")]
         let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let config = config.with_safe_default_protocol_versions().map_err(io::Error::other)?;
         Ok(Self(Arc::new(config.with_root_certificates(roots).with_no_client_auth())))

@@ -108,5 +108,5 @@ pub fn parse_stamp(bytes: &[u8]) -> Option<(&str, u32)> {
     let text = bytes.get(STAMP_PREFIX.len()..STAMP_BYTES)?.split(|byte| *byte == 0).next()?;
     let (version, level) = str::from_utf8(text).ok()?.split_once(' ')?;
     let is_version = version.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-+".contains(&byte));
-    Some((version, level.parse().ok()?)).filter(|_| is_version && level.len() == 4)
+    (is_version && level.len() == 4).then_some((version, level.parse().ok()?))
 }

@@ -7,19 +7,15 @@ use std::{
     collections::HashMap,
     fs::{self, DirBuilder, File, Permissions},
     io,
-    os::{
-        fd::AsRawFd as _,
-        unix::{
-            ffi::OsStrExt as _,
-            fs::{
-                DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink,
-            },
-        },
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink},
     },
     path::{Path, PathBuf},
 };
 
 use nix::{
+    fcntl::AT_FDCWD,
     sys::{
         stat::{Mode, UtimensatFlags, utimensat},
         time::TimeSpec,
@@ -86,7 +82,7 @@ pub(crate) fn restore(repo: &Repo, restore: &Restore) -> Result<Backup> {
     for (path, node) in created.into_iter().rev() {
         restore_metadata(&into.join(path), node).map_err(Error::file("restore", path))?;
     }
-    File::open(into).and_then(|dir| Ok(syncfs(dir.as_raw_fd())?)).map_err(Error::file("flush", into))?;
+    File::open(into).and_then(|dir| Ok(syncfs(&dir)?)).map_err(Error::file("flush", into))?;
     Ok(describe(&snapshot))
 }
 
@@ -188,5 +184,5 @@ fn restore_metadata(path: &Path, node: &Node) -> io::Result<()> {
         nanoseconds.div_euclid(1_000_000_000) as i64,
         nanoseconds.rem_euclid(1_000_000_000) as i64,
     );
-    Ok(utimensat(None, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
+    Ok(utimensat(AT_FDCWD, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
 }

@@ -7,7 +7,7 @@ use std::{
     fs::{self, DirEntry, File},
     io::{self, ErrorKind},
     os::{
-        fd::{AsRawFd as _, FromRawFd as _},
+        fd::AsRawFd as _,
         unix::{
             ffi::OsStrExt as _,
             fs::{FileTypeExt as _, MetadataExt as _},
@@ -273,9 +273,7 @@ impl Source {
 fn open_beneath(dir: &File, path: &Path, flags: OFlag, rules: ResolveFlag) -> io::Result<File> {
     let rules = rules | ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
     let how = OpenHow::new().flags(flags | OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(rules);
-    let fd = openat2(dir.as_raw_fd(), &Path::new(".").join(path), how)?;
-    // SAFETY: the descriptor was just opened and has no other owner.
-    Ok(unsafe { File::from_raw_fd(fd) })
+    Ok(openat2(dir, &Path::new(".").join(path), how)?.into())
 }
 
 /// Returns the descriptor's path in `/proc`, which cannot be redirected by a symbolic link.

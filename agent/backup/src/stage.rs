@@ -247,7 +247,7 @@ pub(crate) fn start_writeback(file: &File, offset: u64, length: usize) {
 
 /// Returns false if the whole range is a hole.
 fn has_data(file: &File, range: &Range<u64>) -> bool {
-    match lseek(file.as_raw_fd(), range.start as i64, Whence::SeekData) {
+    match lseek(file, range.start as i64, Whence::SeekData) {
         Ok(offset) => (offset as u64) < range.end,
         Err(why) => why != Errno::ENXIO,
     }

@@ -101,7 +101,7 @@ impl Backend {
 
     fn take_room(&self, content: &[Bytes]) -> io::Result<()> {
         let size = content.iter().map(|bytes| bytes.len() as u64).sum::<u64>().max(MIN_FILE_BYTES);
-        if self.room.fetch_update(Relaxed, Relaxed, |room| room.checked_sub(size)).is_ok() {
+        if self.room.try_update(Relaxed, Relaxed, |room| room.checked_sub(size)).is_ok() {
             return Ok(());
         }
         // No smaller file may follow, because it could refer to the missing one.
@@ -247,6 +247,7 @@ impl S3 {
         let prefix = parts.chain([repository, ""]).collect::<Vec<_>>().join("/");
         url.set_path("");
         // This fails only if a provider is already installed.
+        #[expect(deprecated, reason = "ring is the only provider in the binary")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let http = Client::builder()
             // With plain HTTP there is nothing to verify, and this machine needs no root certificates.

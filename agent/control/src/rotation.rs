@@ -68,6 +68,7 @@ pub async fn follow(cell: Cell, who: IdentityHandle, journal: Journal) {
 }
 
 /// Performs this node's next move in the rotation. Returns whether there was one.
+#[expect(clippy::result_large_err, reason = "this runs too rarely for the size to matter")]
 async fn make_move(
     cell: &Cell,
     who: &IdentityHandle,

@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path};
 
-use redb::Database;
+use redb::{CompactionMode, Database};
 
 /// Only larger files are checked. Normal ones are much smaller.
 const MIN_COMPACT_BYTES: u64 = 64 << 20;
@@ -25,7 +25,7 @@ pub fn compact(path: &Path, db: &mut Database) -> Result<(), redb::Error> {
     let used = stats.stored_bytes() + stats.metadata_bytes();
     let all = fs::metadata(path)?.len();
     if used < all / 2 {
-        db.compact()?;
+        db.compact(CompactionMode::Balanced)?;
         tracing::info!("compacted {}: {} of {} MiB were in use", path.display(), used >> 20, all >> 20);
     }
     Ok(())

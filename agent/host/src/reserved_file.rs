@@ -10,10 +10,7 @@ use std::{
     fs::{self, File, Metadata},
     io,
     ops::{Bound, Range},
-    os::{
-        fd::AsRawFd,
-        unix::fs::{FileExt, MetadataExt},
-    },
+    os::unix::fs::{FileExt, MetadataExt},
     path::Path,
     sync::Mutex,
 };
@@ -125,7 +122,7 @@ pub(crate) struct ReservedFile {
 impl ReservedFile {
     pub(crate) fn new(file: File, reserve: Reserve) -> Result<ReservedFile, DatabaseError> {
         let reserve = reserve.scaled_to_disk(&file)?;
-        let backend = FileBackend::new(file.try_clone()?)?;
+        let backend = FileBackend::new(file.try_clone()?);
         Ok(ReservedFile { backend, file, reserve, shrunk_to: Mutex::new(None) })
     }
 
@@ -137,14 +134,14 @@ impl ReservedFile {
             return Ok(());
         }
         let end = allocated_bytes(&file) + missing.min(free_bytes(&self.file)? / 2);
-        Ok(fallocate(self.file.as_raw_fd(), FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, end as i64)?)
+        Ok(fallocate(&self.file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, end as i64)?)
     }
 
     fn has_room_to_truncate(&self) -> bool {
         free_bytes(&self.file).is_ok_and(|free| free >= MIN_FREE_TO_TRUNCATE_BYTES)
     }
 
-    fn resize(&self, len: u64) -> io::Result<()> {
+    fn resize(&self, len: u64) -> Result<(), BackendError> {
         self.backend.set_len(len)?;
         // The database also works without a reserve, which some file systems do not support.
         let _ = self.refill();
@@ -167,20 +164,20 @@ impl ReservedFile {
 }
 
 impl StorageBackend for ReservedFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         let shrunk_to = *locked(&self.shrunk_to);
         shrunk_to.map_or_else(|| self.backend.len(), Ok)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let shrunk_to = *locked(&self.shrunk_to);
         if shrunk_to.is_some_and(|len| offset.saturating_add(out.len() as u64) > len) {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         self.backend.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut shrunk_to = locked(&self.shrunk_to);
         let actual = self.backend.len()?;
         if let Some(old) = *shrunk_to {
@@ -196,17 +193,17 @@ impl StorageBackend for ReservedFile {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         // A commit does not depend on the reserve, and the next commit tries again.
         let _ = self.refill();
         self.backend.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.backend.write(offset, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         let shrunk_to = locked(&self.shrunk_to).take();
         if let Some(len) = shrunk_to.filter(|_| self.has_room_to_truncate()) {
             // A file that stays too long is valid, and the locks must be released in any case.

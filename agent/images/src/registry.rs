@@ -83,6 +83,7 @@ impl Registries {
     /// Loads the configured root certificates, and the cell's credentials from `file`.
     pub fn open(settings: Settings, file: &Path) -> Result<Registries, RegistriesError> {
         // reqwest uses the default crypto provider. Installing it fails only if the process already has one.
+        #[expect(deprecated, reason = "ring is the only provider in the binary")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let roots = settings.ca.iter().map(certificates).collect::<Result<Vec<_>, _>>()?;
         let credentials = Credentials::open(file, settings.auth_file.clone())?;

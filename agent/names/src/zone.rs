@@ -9,7 +9,7 @@ use std::{
     path::Path,
 };
 
-use nix::fcntl::{RenameFlags, renameat2};
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde::{Deserialize, Serialize};
 
 use crate::sites::Sites;
@@ -197,7 +197,7 @@ impl Zone {
 pub(crate) fn replace_file(new: &Path, path: &Path) -> io::Result<()> {
     // ext4 writes a file to disk at once when it is renamed over another (`auto_da_alloc`), and the caller
     // would wait for that.
-    match renameat2(None, new, None, path, RenameFlags::RENAME_EXCHANGE) {
+    match renameat2(AT_FDCWD, new, AT_FDCWD, path, RenameFlags::RENAME_EXCHANGE) {
         Ok(()) => fs::remove_file(new),
         // `path` does not exist yet, or the file system cannot exchange files.
         Err(_) => fs::rename(new, path),

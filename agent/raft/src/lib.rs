@@ -17,6 +17,7 @@
 //! - `handle::newer_copy` stops a sole voter that has lost entries.
 //! - `generation` replaces the log when the cell is recovered.
 #![forbid(unsafe_code)]
+#![allow(clippy::result_large_err, reason = "the error types are openraft's")]
 
 mod batch;
 mod copy;

@@ -72,7 +72,6 @@ impl VoterConnection {
         self.reply((self.send)(self.to, call).await)
     }
 
-    #[allow(clippy::result_large_err, reason = "the error type is openraft's")]
     fn reply<E: std::error::Error>(
         &self,
         answer: Result<Vec<u8>, VoterUnreachable>,

@@ -148,7 +148,7 @@ async fn redirects_end() {
 async fn the_token_service_of_a_registry_without_tls_is_verified() {
     let forged = rcgen::generate_simple_self_signed(["127.0.0.1".to_string()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(forged.signing_key.serialize_der());
-    let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let tls = ServerConfig::builder_with_provider(gossip::tls::provider());
     let tls = tls.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let tls = tls.with_single_cert(vec![forged.cert.der().clone()], key.into()).unwrap();
     let service = Host::start(Some(tls), |_, _| NOT_FOUND);

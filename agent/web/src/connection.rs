@@ -64,6 +64,7 @@ impl Tls {
         let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>()?;
         let certificate = chain.first().ok_or("there is no certificate in PEM format")?.clone();
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| "there is no private key in PEM format")?;
+        #[expect(deprecated, reason = "ring is the only provider in the binary")]
         let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()

@@ -93,7 +93,7 @@ impl Sources {
             hash.update((part.len() as u64).to_be_bytes());
             hash.update(part);
         }
-        format!("{:x}", hash.finalize())
+        model::util::text::hex(&hash.finalize())
     }
 
     fn inside<'f>(&self, file: &'f Source) -> &'f str {

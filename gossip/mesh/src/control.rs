@@ -5,7 +5,7 @@ use std::{
     io,
     net::{SocketAddr, UdpSocket},
     os::{
-        fd::{AsRawFd as _, OwnedFd, RawFd},
+        fd::{AsRawFd as _, BorrowedFd, OwnedFd, RawFd},
         unix::process::CommandExt as _,
     },
     path::{self, Path, PathBuf},
@@ -210,7 +210,9 @@ fn bind(listen: SocketAddr) -> io::Result<Port> {
     }
 }
 
+/// Clears the close-on-exec flag of a descriptor that is open.
 fn keep_open_on_exec(number: RawFd) -> io::Result<()> {
-    fcntl(number, FcntlArg::F_SETFD(FdFlag::empty()))?;
+    // SAFETY: the caller keeps the descriptor open.
+    fcntl(unsafe { BorrowedFd::borrow_raw(number) }, FcntlArg::F_SETFD(FdFlag::empty()))?;
     Ok(())
 }

@@ -6,10 +6,7 @@ use std::{
     os::fd::{FromRawFd as _, OwnedFd, RawFd},
 };
 
-use nix::{
-    fcntl::{FcntlArg, fcntl},
-    unistd::dup2,
-};
+use nix::{errno::Errno, libc};
 use sys::helper::{self, Helper};
 
 use crate::port::Port;
@@ -37,9 +34,12 @@ impl Descriptors {
     /// Nothing in this process may own a descriptor yet.
     pub(crate) unsafe fn inherit(inherited: [RawFd; 4]) -> io::Result<Descriptors> {
         // They are copied out of the way first, because one may have the number that another needs.
-        let copies = inherited.map(|number| fcntl(number, FcntlArg::F_DUPFD(FIRST_UNUSED)));
+        // SAFETY: `fcntl` and `dup2` check their numbers, and replace no descriptor that has an owner.
+        let copies = inherited
+            .map(|number| Errno::result(unsafe { libc::fcntl(number, libc::F_DUPFD, FIRST_UNUSED) }));
         for (copy, number) in copies.into_iter().zip(NUMBERS) {
-            dup2(copy?, number)?;
+            // SAFETY: as above.
+            Errno::result(unsafe { libc::dup2(copy?, number) })?;
         }
         // SAFETY: nothing owns these descriptors.
         unsafe { helper::close_descriptors_from(FIRST_UNUSED) };

@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-use nix::{errno::Errno, net::if_::if_nametoindex, unistd::dup2};
+use nix::{errno::Errno, libc, net::if_::if_nametoindex};
 use tun_rs::{DeviceBuilder, SyncDevice};
 
 /// The MTU of the device. It is fixed, because MTU discovery hangs where ICMP is dropped.
@@ -83,7 +83,8 @@ pub(crate) fn name(device: &OwnedFd) -> Option<String> {
 pub(crate) fn adopt(inherited: &OwnedFd) -> io::Result<SyncDevice> {
     let device = builder("cvtmp%d").build_sync()?;
     let temporary = device.as_fd().try_clone_to_owned()?;
-    dup2(inherited.as_raw_fd(), device.as_raw_fd())?;
+    // SAFETY: the number stays open, and `device` remains its only owner.
+    Errno::result(unsafe { libc::dup2(inherited.as_raw_fd(), device.as_raw_fd()) })?;
     // Removing a device blocks for tens of milliseconds. If no thread can be started, that happens here.
     let _ = thread::Builder::new().spawn(move || drop(temporary));
     Ok(device)

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use nix::sys::memfd::{MemFdCreateFlag, memfd_create};
+use nix::sys::memfd::{MFdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
 use crate::{keys::PublicKey, peers::Reach};
@@ -69,7 +69,7 @@ pub struct Rejected {
 
 impl Status {
     pub(crate) fn create_file() -> io::Result<File> {
-        Ok(memfd_create(c"covey-mesh-status", MemFdCreateFlag::MFD_CLOEXEC)?.into())
+        Ok(memfd_create(c"covey-mesh-status", MFdFlags::MFD_CLOEXEC)?.into())
     }
 
     /// Reads the status, which is empty until a worker has run.

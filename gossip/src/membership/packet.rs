@@ -31,10 +31,10 @@ impl Packet {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         // Writing to a vector cannot fail.
-        let mut bytes = postcard::to_allocvec(&self.header).unwrap_or_default();
+        let mut bytes = postcard::to_vec(&self.header).unwrap_or_default();
         if !self.updates.is_empty() {
             bytes.extend((self.updates.len() as u16).to_be_bytes());
-            bytes.extend(self.updates.iter().flat_map(|one| postcard::to_allocvec(one).unwrap_or_default()));
+            bytes.extend(self.updates.iter().flat_map(|one| postcard::to_vec(one).unwrap_or_default()));
         }
         bytes
     }

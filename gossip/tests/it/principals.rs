@@ -124,12 +124,11 @@ async fn raw(to: SocketAddr, me: &ClientCredentials) -> quinn::Connection {
 /// A server that uses a principal's certificate.
 fn posing(me: &ClientCredentials) -> Peer {
     let client = me.client_config().unwrap();
-    let mut server =
-        rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .unwrap()
-            .with_no_client_auth()
-            .with_cert_resolver(Arc::new(Shown(client)));
+    let mut server = rustls::ServerConfig::builder_with_provider(tls::provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(Shown(client)));
     server.alpn_protocols = vec![tls::ALPN.to_vec()];
     let crypto = quinn::crypto::rustls::QuicServerConfig::try_from(server).unwrap();
     let config = quinn::ServerConfig::with_crypto(Arc::new(crypto));

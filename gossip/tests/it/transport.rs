@@ -139,7 +139,7 @@ async fn a_node_behind_nat_is_reached_on_the_connection_that_it_has_opened() {
     let mut home = Node::new(&cell.node("n2"));
     // In the open node's network, the private address is that of the open node itself.
     let advertised = Peer { addr: open.peer().addr, ..home.peer() };
-    home.transport.datagram(open.peer(), postcard::to_allocvec(&advertised).unwrap().into());
+    home.transport.datagram(open.peer(), postcard::to_vec(&advertised).unwrap().into());
     assert!(matches!(open.next().await, Event::Datagram { .. }));
     let _session = open.transport.open(advertised, StreamKind::Session).await.unwrap();
     assert_eq!(home.stream().await.0, open.id);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CString;
-use std::os::fd::AsRawFd as _;
+use std::os::fd::AsFd as _;
 use std::os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -139,7 +139,7 @@ fn below(root: &Path, seen: &mut BTreeSet<(u64, u64)>) -> u64 {
             way.pop();
             continue;
         };
-        let Ok(mut next) = Dir::openat(Some(dir.as_raw_fd()), name.as_c_str(), OPEN, Mode::empty()) else {
+        let Ok(mut next) = Dir::openat(&dir, name.as_c_str(), OPEN, Mode::empty()) else {
             continue;
         };
         let (more, rest) = list(&mut next, seen);
@@ -153,11 +153,12 @@ fn below(root: &Path, seen: &mut BTreeSet<(u64, u64)>) -> u64 {
 
 /// Disk usage of the entries of one directory, and its subdirectories.
 fn list(dir: &mut Dir, seen: &mut BTreeSet<(u64, u64)>) -> (u64, Vec<CString>) {
-    let fd = dir.as_raw_fd();
+    // Iterating borrows `dir`. Like a directory that cannot be opened, one without a second descriptor counts as empty.
+    let Ok(fd) = dir.as_fd().try_clone_to_owned() else { return (0, Vec::new()) };
     let mut bytes = 0;
     let mut below = Vec::new();
     for entry in dir.iter().flatten().filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b"..")) {
-        let Ok(stat) = fstatat(Some(fd), entry.file_name(), AtFlags::AT_SYMLINK_NOFOLLOW) else { continue };
+        let Ok(stat) = fstatat(&fd, entry.file_name(), AtFlags::AT_SYMLINK_NOFOLLOW) else { continue };
         let directory = stat.st_mode & libc::S_IFMT == libc::S_IFDIR;
         if directory && entry.file_type() != Some(Type::File) {
             below.push(entry.file_name().to_owned());

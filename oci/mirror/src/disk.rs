@@ -4,10 +4,7 @@ use std::{
     collections::VecDeque,
     fs::File,
     io,
-    os::{
-        fd::AsRawFd as _,
-        unix::fs::{FileExt as _, MetadataExt as _},
-    },
+    os::unix::fs::{FileExt as _, MetadataExt as _},
     path::Path,
     sync::{
         Arc,
@@ -110,7 +107,7 @@ pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     let allocated = match i64::try_from(bytes) {
         // An attempt that cannot succeed would fill the disk for a moment.
         Ok(length) if bytes.saturating_sub(before.blocks() * 512) <= free => {
-            fallocate(file.as_raw_fd(), FallocateFlags::empty(), 0, length)
+            fallocate(file, FallocateFlags::empty(), 0, length)
         }
         _ => Err(Errno::ENOSPC),
     };
@@ -247,7 +244,7 @@ impl Disk {
         }
         // The kernel looks at the extents and then at the cache, and misses a page that is written back and dropped
         // in between. A second look finds that page in the extents.
-        (0..2).all(|_| match lseek(self.file.as_raw_fd(), offset as i64, Whence::SeekData) {
+        (0..2).all(|_| match lseek(&self.file, offset as i64, Whence::SeekData) {
             Ok(data) => data as u64 >= offset + length as u64,
             Err(error) => error == Errno::ENXIO,
         })
@@ -264,7 +261,7 @@ impl Disk {
     fn advise(&self, advice: PosixFadviseAdvice) {
         let _operation = self.operations.begin();
         // A file system may ignore advice.
-        let _ = posix_fadvise(self.file.as_raw_fd(), 0, 0, advice);
+        let _ = posix_fadvise(&self.file, 0, 0, advice);
     }
 }
 

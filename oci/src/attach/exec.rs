@@ -309,7 +309,7 @@ pub fn run(exe: &Path, bundle: &Bundle, exec: &Exec, patience: Duration, most: u
         // The receiver is only gone if the timeout has already fired.
         let _ = tell.send(());
         let late = late.join().unwrap_or(false);
-        (out.join(), err.join(), status.map(|status| Some(status).filter(|_| !late)))
+        (out.join(), err.join(), status.map(|status| (!late).then_some(status)))
     });
     let text = [out.unwrap_or_default(), err.unwrap_or_default()].concat();
     Ok(Output { status: status?, text })

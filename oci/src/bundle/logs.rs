@@ -85,14 +85,19 @@ pub fn end_offsets(dir: &Path) -> Result<[u64; 2], Error> {
 /// The times of the newest writes in milliseconds since 1970, each with the end offsets of stdout and stderr
 /// after that write. They are in no particular order, and empty if they cannot be read.
 pub fn write_times(dir: &Path) -> Vec<(u64, [u64; 2])> {
-    let parse = |record: &[u8]| -> Option<(u64, [u64; 2])> {
-        let mut words =
-            record.chunks_exact(8).filter_map(|word| word.try_into().ok()).map(u64::from_ne_bytes);
+    let parse = |record: &[u8; RECORD_BYTES]| -> Option<(u64, [u64; 2])> {
+        let mut words = record.as_chunks::<8>().0.iter().copied().map(u64::from_ne_bytes);
         // A failed write leaves a record of zeros.
         let time_ms = words.next().filter(|time_ms| *time_ms > 0)?;
         Some((time_ms, [words.next()?, words.next()?]))
     };
-    fs::read(dir.join(TIMES_FILE)).unwrap_or_default().chunks_exact(RECORD_BYTES).filter_map(parse).collect()
+    fs::read(dir.join(TIMES_FILE))
+        .unwrap_or_default()
+        .as_chunks::<RECORD_BYTES>()
+        .0
+        .iter()
+        .filter_map(parse)
+        .collect()
 }
 
 /// A segment's offset and present length.

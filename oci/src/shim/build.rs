@@ -226,7 +226,7 @@ fn create(prepared: Prepared, shared: Shared, log_cap: u64) -> Result<Built, Fai
     // From now on, only the container's init holds the write end, until execve closes it.
     drop(report_end);
     let init = match built {
-        Ok(container) => {
+        Ok((container, _terminal)) => {
             container.pid().ok_or("libcontainer returned no pid").step("build the container")?.as_raw()
         }
         Err(error) => {

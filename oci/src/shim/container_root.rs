@@ -3,7 +3,7 @@
 use std::{
     fs::{File, Permissions},
     io::{self, Read as _, Write as _},
-    os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd},
+    os::fd::{AsFd as _, BorrowedFd, OwnedFd},
     os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Component, Path},
 };
@@ -41,14 +41,12 @@ impl ContainerRoot {
             .resolve(rules | ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
         // The kernel returns EAGAIN for paths with `..` if any mount or rename happened meanwhile.
         let mut tries = 0;
-        let fd = loop {
-            match openat2(self.0.as_raw_fd(), path, how) {
+        loop {
+            match openat2(&self.0, path, how) {
                 Err(nix::Error::EAGAIN) if tries < 1000 => tries += 1,
-                other => break other?,
+                other => return Ok(other?),
             }
-        };
-        // SAFETY: the descriptor is new and has no other owner.
-        Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+        }
     }
 
     /// Reads a small text file. Returns `None` if it is missing, too large or not a regular file.
@@ -91,7 +89,7 @@ impl ContainerRoot {
             return Ok(());
         }
         let parent = self.open_at(parent, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
-        Ok(unlinkat(Some(parent.as_raw_fd()), name, UnlinkatFlags::NoRemoveDir)?)
+        Ok(unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir)?)
     }
 
     /// Open a file to mount on. It is created if it is missing, and so are its parents.
@@ -129,7 +127,7 @@ impl ContainerRoot {
                     parent = match if_found(self.open_at(&so_far, OFlag::O_PATH | OFlag::O_DIRECTORY))? {
                         Some(dir) => dir,
                         None => {
-                            mkdirat(Some(parent.as_raw_fd()), name, Mode::from_bits_truncate(0o755))?;
+                            mkdirat(&parent, name, Mode::from_bits_truncate(0o755))?;
                             let dir = self.open_at(&so_far, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
                             set_owner(dir.as_fd(), owner)?;
                             dir
@@ -146,7 +144,7 @@ impl ContainerRoot {
 
 /// Set the owner and group of an open file to `id` of the host.
 pub(super) fn set_owner(fd: BorrowedFd<'_>, id: u32) -> io::Result<()> {
-    Ok(fchown(fd.as_raw_fd(), Some(Uid::from_raw(id)), Some(Gid::from_raw(id)))?)
+    Ok(fchown(fd, Some(Uid::from_raw(id)), Some(Gid::from_raw(id)))?)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ mod terminal;
 
 use std::{
     convert::Infallible,
-    os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
+    os::fd::{AsFd as _, OwnedFd},
     process::ExitCode,
     time::Duration,
 };
@@ -53,7 +53,7 @@ pub(super) fn main() -> ExitCode {
     };
     let Ok(control) = control else { return ExitCode::FAILURE };
     // The child must not inherit descriptors by accident, and processes in the container must not ptrace this one.
-    let _ = nix::unistd::dup2(1, 0);
+    let _ = nix::unistd::dup2_stdin(std::io::stdout());
     // This only fails for a process group leader, which a newly spawned helper is not.
     let _ = nix::unistd::setsid();
     // This cannot fail with a valid argument.
@@ -233,9 +233,8 @@ fn become_root() -> nix::Result<()> {
 }
 
 /// Make these descriptors the standard streams of the process.
-fn set_stdio(fds: [&OwnedFd; 3]) -> nix::Result<()> {
-    for (number, fd) in fds.into_iter().enumerate() {
-        nix::unistd::dup2(fd.as_raw_fd(), number as i32)?;
-    }
-    Ok(())
+fn set_stdio([input, output, errors]: [&OwnedFd; 3]) -> nix::Result<()> {
+    nix::unistd::dup2_stdin(input)?;
+    nix::unistd::dup2_stdout(output)?;
+    nix::unistd::dup2_stderr(errors)
 }

@@ -24,7 +24,7 @@ struct Log {
 impl Log {
     fn new(dir: &Path) -> Log {
         let (read, write) = nix::unistd::pipe2(OFlag::O_CLOEXEC).unwrap();
-        fcntl(read.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
+        fcntl(&read, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
         let dir = File::open(dir).unwrap();
         let mut pump = Pump::new(b"stdout", read.as_raw_fd(), dir.as_raw_fd());
         pump.set_cap(CAP);

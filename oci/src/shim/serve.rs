@@ -18,7 +18,7 @@ use std::{
 use nix::{
     poll::{PollFd, PollFlags, poll},
     sys::signal::{SigHandler, Signal, signal},
-    unistd::dup2,
+    unistd::dup2_stdin,
 };
 use oci_spec::runtime::LinuxSeccomp;
 
@@ -152,7 +152,7 @@ fn become_child() {
     let _ = unsafe { signal(Signal::SIGCHLD, SigHandler::SigDfl) };
     if let Ok(null) = File::open("/dev/null") {
         // This cannot fail for two valid descriptors in a single-threaded process.
-        let _ = dup2(null.as_raw_fd(), libc::STDIN_FILENO);
+        let _ = dup2_stdin(&null);
     }
 }
 

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl};
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::{SigHandler, Signal, signal};
 use nix::unistd::{Pid, pipe2};
 
@@ -109,9 +109,9 @@ fn pipe(room: c_int) -> io::Result<Pipe> {
     let (read, write) = pipe2(OFlag::O_CLOEXEC)?;
     if room > 0 {
         // The pipe also works with its default capacity.
-        let _ = fcntl(read.as_raw_fd(), FcntlArg::F_SETPIPE_SZ(room));
+        let _ = fcntl(&read, FcntlArg::F_SETPIPE_SZ(room));
     }
-    fcntl(read.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+    fcntl(&read, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     Ok((read, write))
 }
 
@@ -171,5 +171,6 @@ const MAX_ARGS_BYTES: usize = super::serve::MAX_PATH_BYTES + 64;
 /// Keep a descriptor open across `execve`.
 fn keep_across_exec(fd: RawFd) {
     // This cannot fail for an open descriptor.
-    let _ = fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty()));
+    // SAFETY: the call only changes a flag.
+    unsafe { libc::fcntl(fd, libc::F_SETFD, 0) };
 }

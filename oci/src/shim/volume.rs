@@ -4,12 +4,8 @@ use std::{
     collections::HashMap,
     fs::{self, File, FileTimes, Metadata, Permissions},
     io,
-    os::{
-        fd::AsRawFd,
-        unix::fs::{
-            DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _, chown, lchown,
-            symlink,
-        },
+    os::unix::fs::{
+        DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _, chown, lchown, symlink,
     },
     path::{Path, PathBuf},
 };
@@ -107,7 +103,7 @@ pub(super) fn fill(
             fs::set_permissions(&fresh, Permissions::from_mode(0o777))?;
         }
         // Flush everything to disk before the directory gets its final name.
-        nix::unistd::syncfs(File::open(&fresh)?.as_raw_fd())?;
+        nix::unistd::syncfs(File::open(&fresh)?)?;
         if fresh != *volume {
             fs::rename(&fresh, volume)?;
         }
@@ -177,7 +173,7 @@ impl Copying {
             return fs::hard_link(first, to);
         }
         if kind.is_symlink() {
-            symlink(nix::fcntl::readlinkat(Some(found.as_raw_fd()), "")?, to)?;
+            symlink(nix::fcntl::readlinkat(&found, "")?, to)?;
             self.set_owner(&meta, to)?;
         } else if kind.is_file() {
             fs::copy(fd_path(&found), to)?;

@@ -33,7 +33,7 @@ use std::{
 };
 
 use nix::{
-    fcntl::{FallocateFlags, RenameFlags, fallocate, renameat2},
+    fcntl::{AT_FDCWD, FallocateFlags, RenameFlags, fallocate, renameat2},
     mount::{MntFlags, MsFlags, mount, umount2},
     sys::{prctl::set_pdeathsig, signal::Signal},
 };
@@ -210,7 +210,7 @@ impl SizedDir {
             fs::create_dir(&filling)?;
             mount_ext4(&device_of(&path)?.path, &filling, self.space)?;
             run(tied_program("cp").arg("-a").arg(self.path.join(".")).arg(&filling), 0)?;
-            nix::unistd::syncfs(File::open(&filling)?.as_raw_fd())?;
+            nix::unistd::syncfs(File::open(&filling)?)?;
             umount2(&filling, MntFlags::MNT_DETACH)?;
             fs::remove_dir(&filling)?;
         }
@@ -240,7 +240,7 @@ impl SizedDir {
             Space::Reserved => {
                 self.check_room(bytes.saturating_sub(meta.blocks() * 512))?;
                 let length = i64::try_from(bytes).map_err(io::Error::other)?;
-                Ok(fallocate(image.as_raw_fd(), FallocateFlags::empty(), 0, length)?)
+                Ok(fallocate(image, FallocateFlags::empty(), 0, length)?)
             }
         }
     }
@@ -521,9 +521,9 @@ impl SizedDir {
         let project = self.new_project(&copy, bytes.max(bytes_to_hold(used)))?;
         let replace = || -> io::Result<()> {
             run(tied_program("cp").arg("-a").arg(self.path.join(".")).arg(&copy), 0)?;
-            nix::unistd::syncfs(File::open(&copy)?.as_raw_fd())?;
+            nix::unistd::syncfs(File::open(&copy)?)?;
             project.yield_directory(self.parent())?;
-            renameat2(None, &copy, None, &self.path, RenameFlags::RENAME_EXCHANGE)?;
+            renameat2(AT_FDCWD, &copy, AT_FDCWD, &self.path, RenameFlags::RENAME_EXCHANGE)?;
             project.claim_directory()?;
             File::open(self.parent())?.sync_all()
         };

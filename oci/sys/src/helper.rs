@@ -9,7 +9,7 @@ use std::{
     fs::{self, File},
     io,
     os::{
-        fd::{AsFd as _, AsRawFd as _, OwnedFd, RawFd},
+        fd::{AsFd as _, OwnedFd, RawFd},
         unix::process::CommandExt as _,
     },
     path::{Path, PathBuf},
@@ -21,7 +21,7 @@ use nix::{
     fcntl::{FcntlArg, fcntl},
     poll::{PollFd, PollFlags, poll},
     sys::prctl,
-    unistd::{ForkResult, dup2, fork, setsid},
+    unistd::{ForkResult, dup2_stderr, dup2_stdin, dup2_stdout, fork, setsid},
 };
 
 use crate::{os::is_same_file, pidfd};
@@ -119,9 +119,9 @@ impl Readiness {
 
     /// Closes the standard streams, which makes [`launch`] return.
     pub fn announce(self) -> io::Result<()> {
-        for stream in 0..=2 {
-            dup2(self.null.as_raw_fd(), stream)?;
-        }
+        dup2_stdin(&self.null)?;
+        dup2_stdout(&self.null)?;
+        dup2_stderr(&self.null)?;
         Ok(())
     }
 }
@@ -129,13 +129,13 @@ impl Readiness {
 /// Takes a POSIX lock on a file that is open for writing. The kernel then tells the pid of the holder, so nothing has
 /// to be written to a disk that may be full. Closing any descriptor of the file releases the lock.
 pub fn lock(file: &File) -> nix::Result<()> {
-    fcntl(file.as_raw_fd(), FcntlArg::F_SETLK(&WHOLE_FILE)).map(drop)
+    fcntl(file, FcntlArg::F_SETLK(&WHOLE_FILE)).map(drop)
 }
 
 /// Returns the pid of the process that holds the [`lock`] on `file`.
 pub fn holder(file: &File) -> Option<i32> {
     let mut found = WHOLE_FILE;
-    fcntl(file.as_raw_fd(), FcntlArg::F_GETLK(&mut found)).ok()?;
+    fcntl(file, FcntlArg::F_GETLK(&mut found)).ok()?;
     (found.l_pid > 0).then_some(found.l_pid)
 }
 

@@ -177,8 +177,7 @@ fn nothing_of_the_agent_leaks_into_the_container() {
     let world = World::new();
     // A descriptor that the agent has forgotten to close.
     let leak = std::fs::File::open("/etc/passwd").unwrap();
-    let fd = std::os::fd::AsRawFd::as_raw_fd(&leak);
-    nix::fcntl::fcntl(fd, nix::fcntl::FcntlArg::F_SETFD(nix::fcntl::FdFlag::empty())).unwrap();
+    nix::fcntl::fcntl(&leak, nix::fcntl::FcntlArg::F_SETFD(nix::fcntl::FdFlag::empty())).unwrap();
     let (_, said) = world.program("fds", &["probe", "fds"]).finish();
     assert_eq!(said, "fd 0\nfd 1\nfd 2\n");
     let (_, said) = world.program("env", &["env"]).finish();

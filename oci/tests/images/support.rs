@@ -89,7 +89,7 @@ impl Tar {
             // The length includes its own digits.
             let rest = key.len() + value.len() + 3;
             let len = (rest + 1..rest + 20).find(|len| rest + len.to_string().len() == *len).unwrap();
-            content.extend(format!("{len} {key}=").bytes().chain(value.iter().copied()).chain([b'\n']));
+            content.extend(format!("{len} {key}=").bytes().chain(value.iter().copied()).chain(*b"\n"));
         }
         let mut header = Self::header(EntryType::XHeader, "PaxHeaders/x");
         header.set_size(content.len() as u64);

@@ -200,7 +200,7 @@ async fn connection(
 async fn tick(state: Arc<State>, period: Duration) {
     let mut timer = tokio::time::interval(period);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    for number in 1u64.. {
+    for number in 1..=u64::MAX {
         timer.tick().await;
         let state = state.clone();
         // A full pipe blocks the write, so keep it off the thread that serves requests. A lost line shows as

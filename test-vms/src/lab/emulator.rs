@@ -5,7 +5,7 @@ use std::{
     ffi::OsString,
     fs,
     os::{
-        fd::{AsRawFd, OwnedFd},
+        fd::{AsRawFd, BorrowedFd, OwnedFd},
         unix::{net::UnixListener, process::CommandExt},
     },
     path::{Path, PathBuf},
@@ -197,7 +197,7 @@ impl RunningHost {
             .args(["-o", "cache=always", "-o", "timeout=0.5"]);
         // SAFETY: one system call; the descriptor stays open until the child has been created.
         unsafe {
-            let fd = listener.as_raw_fd();
+            let fd = BorrowedFd::borrow_raw(listener.as_raw_fd());
             virtiofsd.pre_exec(move || Ok(fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty())).map(drop)?));
         }
         spawn_detached(log_to(&mut virtiofsd, &self.dir.join("files.log"))?)

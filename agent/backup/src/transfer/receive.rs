@@ -5,20 +5,15 @@ use std::{
     ffi::OsStr,
     fs::{self, DirBuilder, File, Permissions},
     io::{self, BufRead, ErrorKind},
-    os::{
-        fd::AsRawFd as _,
-        unix::{
-            ffi::OsStrExt as _,
-            fs::{
-                DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink,
-            },
-        },
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink},
     },
     path::{Component, Path, PathBuf},
 };
 
 use nix::{
-    fcntl::{FallocateFlags, OFlag, fallocate},
+    fcntl::{AT_FDCWD, FallocateFlags, OFlag, fallocate},
     sys::{
         stat::{Mode, UtimensatFlags, utimensat},
         time::TimeSpec,
@@ -183,7 +178,7 @@ impl Receiver {
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
         let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        Ok(fallocate(self.file()?.as_raw_fd(), flags, offset as i64, length as i64)?)
+        Ok(fallocate(self.file()?, flags, offset as i64, length as i64)?)
     }
 
     fn flush(&mut self) -> Result<()> {
@@ -191,7 +186,7 @@ impl Receiver {
         let changed = std::mem::take(&mut self.changed);
         let copy = File::open(&self.copy_path).map_err(Error::file("open", &self.copy_path))?;
         let flushed = if changed.len() > MAX_SINGLE_FLUSHES {
-            syncfs(copy.as_raw_fd()).map_err(io::Error::from)
+            syncfs(&copy).map_err(io::Error::from)
         } else {
             parallel::map(&changed, FLUSH_THREADS, |path| {
                 let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
@@ -239,6 +234,6 @@ fn set_metadata(path: &Path, metadata: &Metadata) -> io::Result<fs::FileType> {
     }
     let (seconds, nanoseconds) = metadata.mtime;
     let time = TimeSpec::new(seconds, nanoseconds);
-    utimensat(None, path, &time, &time, UtimensatFlags::NoFollowSymlink)?;
+    utimensat(AT_FDCWD, path, &time, &time, UtimensatFlags::NoFollowSymlink)?;
     Ok(kind)
 }

@@ -103,7 +103,7 @@ impl Metadata {
 
 impl Record {
     pub(super) fn write(&self, output: &mut dyn Write) -> io::Result<()> {
-        let bytes = postcard::to_allocvec(self).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(self).map_err(io::Error::other)?;
         let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         output.write_all(&length.to_be_bytes())?;
         output.write_all(&bytes)

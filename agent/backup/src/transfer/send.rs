@@ -7,7 +7,7 @@ use std::{
     fs::File,
     io::{self, ErrorKind, Write},
     ops::Range,
-    os::{fd::AsRawFd as _, unix::fs::FileExt as _},
+    os::unix::fs::FileExt as _,
     path::Path,
     time::Duration,
 };
@@ -243,7 +243,7 @@ impl Update<'_> {
     /// The next blocks that contain data, as a range of bytes. If there are none, it is the empty range at the end of the file.
     fn next_data(&self, file: &File, from: u64) -> io::Result<Range<u64>> {
         let size = self.entry.stamp.size;
-        let seek = |from: u64, whence| match lseek(file.as_raw_fd(), from as i64, whence) {
+        let seek = |from: u64, whence| match lseek(file, from as i64, whence) {
             Ok(offset) => Ok(size.min(offset as u64)),
             Err(Errno::ENXIO) => Ok(size),
             Err(why) => Err(io::Error::from(why)),

@@ -126,7 +126,7 @@ fn check(chain: &str, key: &KeyPair) -> Result<Issued, Cause> {
     }
     let certificates = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>()?;
     let der = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
-    let pair = CertifiedKey::from_der(certificates, der, &rustls::crypto::ring::default_provider())?;
+    let pair = CertifiedKey::from_der(certificates, der, &gossip::tls::provider())?;
     let own = pair.end_entity_cert()?.clone().into_owned();
     let (from, until) = gossip::tls::validity(&own, &own)?;
     let from_ms = clock::wall_ms(from);

@@ -96,7 +96,7 @@ mod tests {
         let authority = create(now_ms).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(authority.as_bytes()).unwrap()).unwrap();
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
+        let algorithms = gossip::tls::provider().signature_verification_algorithms.all;
         let is_accepted = |name: &str| {
             let chain = issue(authority.as_bytes(), name, now_ms).unwrap().chain;
             let leaf = CertificateDer::from_pem_slice(chain.as_bytes()).unwrap();

@@ -87,7 +87,7 @@ fn matching_key(value: &[u8], certificates: Vec<CertificateDer<'static>>) -> Res
         _ => "PRIVATE KEY",
     };
     let text = pem(label, key.secret_der());
-    match CertifiedKey::from_der(certificates, key, &rustls::crypto::ring::default_provider()) {
+    match CertifiedKey::from_der(certificates, key, &gossip::tls::provider()) {
         Ok(_) => Ok(text),
         Err(rustls::Error::InconsistentKeys(_)) => Err(Unusable::OtherKey),
         Err(_) => Err(Unusable::UnsupportedKey),

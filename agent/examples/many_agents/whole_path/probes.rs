@@ -52,7 +52,7 @@ impl Responder {
 
     fn send(&self, to: Peer, message: Message<Peer>) {
         let header = Header { src: self.me, src_incarnation: self.incarnation, dst: to, message };
-        self.transport.datagram(to, postcard::to_allocvec(&header).unwrap().into());
+        self.transport.datagram(to, postcard::to_vec(&header).unwrap().into());
     }
 }
 

@@ -24,7 +24,7 @@ const CACHE_BYTES: usize = 256 << 10;
 pub(super) struct AuditFile(Database);
 
 /// The keys of a node's entries after a position.
-fn keys(node: NodeId, after: &Positions) -> impl std::ops::RangeBounds<(u64, u64)> + use<> {
+fn keys(node: NodeId, after: &Positions) -> impl redb::KeyRange<(u64, u64)> + use<> {
     (Bound::Excluded((node.0, after.get(&node).copied().unwrap_or(0))), Bound::Included((node.0, u64::MAX)))
 }
 

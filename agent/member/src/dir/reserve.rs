@@ -4,7 +4,6 @@
 use std::{
     fs::{self, File},
     io,
-    os::fd::AsRawFd as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -62,7 +61,7 @@ fn refill(dir: &Path) -> io::Result<()> {
     let file = host::private_files::open_file(&path(dir))?;
     let missing = RESERVE_BYTES.saturating_sub(file.metadata()?.len());
     if missing > 0 && free_bytes(dir).is_some_and(|free| free / MAX_SHARE >= missing) {
-        posix_fallocate(file.as_raw_fd(), 0, RESERVE_BYTES as i64)?;
+        posix_fallocate(&file, 0, RESERVE_BYTES as i64)?;
     }
     Ok(())
 }

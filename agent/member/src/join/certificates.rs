@@ -121,6 +121,7 @@ pub async fn renew_certificates(cell: Cell, held: IdentityHandle, journal: Journ
 
 /// Checks the certificate once, and renews it if that is due. Both the success and the error value include
 /// the time until the next check.
+#[expect(clippy::result_large_err, reason = "this runs too rarely for the size to matter")]
 pub async fn renew_if_due(
     cell: &Cell,
     held: &IdentityHandle,

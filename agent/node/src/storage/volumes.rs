@@ -26,10 +26,7 @@ use std::{
     fmt::Write as _,
     fs::{self, File},
     io::{self, ErrorKind},
-    os::{
-        fd::{AsRawFd as _, FromRawFd as _},
-        unix::fs::{MetadataExt as _, OpenOptionsExt as _},
-    },
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     path::{Component, Path, PathBuf},
     sync::{Arc, Mutex, atomic::AtomicBool},
     time::{Duration, Instant},
@@ -530,9 +527,8 @@ fn open_directory(volume: &File, path: &Path) -> io::Result<File> {
     let rules =
         ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_XDEV;
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC).resolve(rules);
-    match openat2(volume.as_raw_fd(), &Path::new(".").join(path), how) {
-        // SAFETY: the descriptor was just opened, so nothing else owns it.
-        Ok(fd) => Ok(unsafe { File::from_raw_fd(fd) }),
+    match openat2(volume, &Path::new(".").join(path), how) {
+        Ok(fd) => Ok(fd.into()),
         Err(Errno::EXDEV) => Err(io::Error::new(ErrorKind::InvalidInput, "the path contains a mount point")),
         Err(Errno::ELOOP) => {
             Err(io::Error::new(ErrorKind::InvalidInput, "the path contains a symbolic link"))

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ledger::Ledger;
 use model::ids::NodeId;
 use openraft::{Entry, EntryPayload, LogId, Membership, Vote};
-use redb::{ReadableDatabase, TableHandle};
+use redb::{ReadableDatabase, ReadableTable, TableHandle};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -131,8 +131,7 @@ async fn tables() {
     let mut tables: Vec<String> = read.list_tables().unwrap().map(|table| table.name().to_owned()).collect();
     tables.sort();
     let meta = read.open_table(redb::TableDefinition::<&str, &[u8]>::new("meta")).unwrap();
-    let keys: Vec<String> =
-        meta.range::<&str>(..).unwrap().map(|pair| pair.unwrap().0.value().to_owned()).collect();
+    let keys: Vec<String> = meta.range(..).unwrap().map(|pair| pair.unwrap().0.value().to_owned()).collect();
     same("tables", &tables);
     same("keys of meta", &keys);
 }

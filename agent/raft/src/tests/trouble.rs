@@ -3,7 +3,6 @@
 use std::{
     fs,
     io::{self, Seek},
-    os::fd::AsRawFd,
     path::{Path, PathBuf},
 };
 
@@ -338,7 +337,7 @@ async fn a_disk_that_another_writer_keeps_full_costs_no_entry_snapshot_or_restar
     ledger.initialize(first()).await.unwrap();
     let mut hog = fs::File::create(small.0.path().join("hog")).unwrap();
     // Allocating is quicker than writing.
-    nix::fcntl::posix_fallocate(hog.as_raw_fd(), 0, 240 << 20).unwrap();
+    nix::fcntl::posix_fallocate(&hog, 0, 240 << 20).unwrap();
     hog.seek(io::SeekFrom::End(0)).unwrap();
     let mut fill = || io::copy(&mut io::repeat(0), &mut hog).unwrap_err().kind();
     assert!((0..16).any(|name| fs::File::create(small.0.path().join(format!("{name}"))).is_err()));

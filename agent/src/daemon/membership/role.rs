@@ -82,6 +82,7 @@ pub(crate) async fn follow(cell: Cell, held: IdentityHandle, journal: Journal, e
 
 /// Requests a certificate from another node, and stores it if it is for a different role. Returns whether the
 /// role changed.
+#[expect(clippy::result_large_err, reason = "this runs too rarely for the size to matter")]
 async fn renew(cell: &Cell, held: &IdentityHandle, was_worker: bool) -> Result<bool, CertificateError> {
     let identity = held.identity();
     let key = gossip::tls::Key::from_pem(&identity.key)?;

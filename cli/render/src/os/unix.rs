@@ -54,8 +54,8 @@ pub(crate) fn confine() -> io::Result<&'static Position> {
 
 #[cfg(target_os = "linux")]
 pub(crate) fn unnamed_file() -> io::Result<std::fs::File> {
-    use nix::sys::memfd::{MemFdCreateFlag, memfd_create};
-    Ok(memfd_create(c"covey-evaluation", MemFdCreateFlag::MFD_CLOEXEC)?.into())
+    use nix::sys::memfd::{MFdFlags, memfd_create};
+    Ok(memfd_create(c"covey-evaluation", MFdFlags::MFD_CLOEXEC)?.into())
 }
 
 pub(crate) fn ran_out_of_cpu_time(status: ExitStatus) -> bool {

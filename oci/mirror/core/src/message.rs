@@ -79,7 +79,7 @@ pub struct BadMessage;
 impl Request {
     /// The message without framing. The data of a write is appended, because serde would visit each byte.
     pub fn encode(&self) -> Result<Vec<u8>, BadMessage> {
-        let mut bytes = postcard::to_allocvec(self).map_err(|_| BadMessage)?;
+        let mut bytes = postcard::to_vec(self).map_err(|_| BadMessage)?;
         if let Request::Write { data, .. } = self {
             bytes.extend_from_slice(data);
         }
@@ -101,9 +101,9 @@ impl Response {
     pub fn encode(&self) -> Result<Vec<u8>, BadMessage> {
         let bytes = match self {
             Response::Welcome(Greeting { progress: Some(progress), .. }) => {
-                postcard::to_allocvec(&(self, progress))
+                postcard::to_vec(&(self, progress))
             }
-            _ => postcard::to_allocvec(self),
+            _ => postcard::to_vec(self),
         };
         bytes.map_err(|_| BadMessage)
     }

@@ -12,9 +12,9 @@ use std::{
 };
 
 use fuser::{
-    Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, KernelConfig, LockOwner,
-    OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite, Request, Session, SessionACL,
-    WriteFlags,
+    Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags, KernelConfig,
+    LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite, Request, Session,
+    SessionACL, WriteFlags,
 };
 use nix::mount::MsFlags;
 use parking_lot::MutexGuard;
@@ -67,6 +67,8 @@ struct Served(Arc<Shell>);
 
 impl Filesystem for Served {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // With this capability, the parts of one large request could arrive out of order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         config.set_max_write(MAX_REQUEST_BYTES).map(drop).map_err(|_| io::ErrorKind::InvalidInput.into())
     }
 

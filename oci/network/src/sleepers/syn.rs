@@ -79,7 +79,7 @@ fn ip_packet(from: Ipv4Addr, to: Ipv4Addr, mut header: Vec<u8>) -> Vec<u8> {
 /// Computes the Internet checksum (RFC 1071) of an even number of bytes.
 fn checksum(bytes: &[u8]) -> u16 {
     let mut sum: u32 =
-        bytes.chunks_exact(2).map(|pair| u32::from(u16::from_be_bytes([pair[0], pair[1]]))).sum();
+        bytes.as_chunks::<2>().0.iter().map(|pair| u32::from(u16::from_be_bytes([pair[0], pair[1]]))).sum();
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);
     }

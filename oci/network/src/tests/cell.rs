@@ -108,7 +108,11 @@ impl Node {
             services: net("240.3.0.0/16"),
             resolver: Some(Resolver { addresses: net(&format!("127.{number}.0.0/16")), port: 5399 }),
         };
-        let access = NodeAccess { ports: vec![7400..=7499], agent_port: Some(7411), metadata: false };
+        let access = NodeAccess {
+            ports: std::iter::once(7400..=7499).collect(),
+            agent_port: Some(7411),
+            metadata: false,
+        };
         Node { host, networks: Networks::new(node_id(number), access), topology, number }
     }
 

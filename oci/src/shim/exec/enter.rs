@@ -166,7 +166,7 @@ impl<'a> ContainerEntry<'a> {
             |e: io::Error| failed("open a terminal", e, "leave out -t, or give the container /dev/pts");
         let (master, slave) = terminal::open(size).map_err(open)?;
         let user = Uid::from_raw(self.user.uid);
-        nix::unistd::fchown(slave.as_raw_fd(), Some(user), None).map_err(|e| open(e.into()))?;
+        nix::unistd::fchown(&slave, Some(user), None).map_err(|e| open(e.into()))?;
         message::send(control, &HelperMessage::Terminal, &[master.as_raw_fd()]).map_err(open)?;
         // Make it the controlling terminal of the new session.
         rustix::process::ioctl_tiocsctty(&slave).map_err(|e| open(e.into()))?;

@@ -4,7 +4,7 @@ use std::{
     fs::File,
     io,
     os::{
-        fd::{AsRawFd as _, OwnedFd},
+        fd::OwnedFd,
         unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     },
 };
@@ -35,7 +35,7 @@ fn master() -> io::Result<OwnedFd> {
                 let number = file.metadata()?.rdev();
                 if (libc::major(number), libc::minor(number)) == PTMX {
                     // Non-blocking mode was only needed in case the path was some other kind of file.
-                    fcntl(file.as_raw_fd(), FcntlArg::F_SETFL(OFlag::empty()))?;
+                    fcntl(&file, FcntlArg::F_SETFL(OFlag::empty()))?;
                     return Ok(file.into());
                 }
             }

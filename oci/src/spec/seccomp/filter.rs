@@ -12,7 +12,7 @@ use libseccomp::{
 };
 use nix::{
     sys::{
-        memfd::{MemFdCreateFlag, memfd_create},
+        memfd::{MFdFlags, memfd_create},
         wait::waitpid,
     },
     unistd::{ForkResult, fork},
@@ -112,7 +112,7 @@ pub(super) fn by_libseccomp(profile: &LinuxSeccomp) -> Result<Vec<u8>, Error> {
 
 /// Exports the BPF program through a memfd, because libseccomp before 2.6 can only write to files.
 fn export(context: &ScmpFilterContext) -> Result<Vec<u8>, Error> {
-    let file = memfd_create(c"filter", MemFdCreateFlag::MFD_CLOEXEC);
+    let file = memfd_create(c"filter", MFdFlags::MFD_CLOEXEC);
     let mut file = File::from(file.map_err(|errno| Error::Export(errno.into()))?);
     context.export_bpf(&file)?;
     let mut code = Vec::new();

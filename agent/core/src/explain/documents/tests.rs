@@ -248,7 +248,7 @@ fn documents_keep_their_form() {
     let covered = Coverage { stale: true, missing: vec!["n2".into()], ..Coverage::default() };
     let update = update_status();
     let whole = |kind, settled: Option<&RolloutStatus>| {
-        let update = Some(&update).filter(|_| kind == Kind::Service);
+        let update = (kind == Kind::Service).then_some(&update);
         json!(whole_job(&job_row(kind), &record(), &tasks, settled, update, covered.clone()))
     };
     let why = json!(why(&tasks[1], &reasons()));

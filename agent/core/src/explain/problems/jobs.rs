@@ -416,7 +416,7 @@ impl<'a> Job<'a> {
         let relief = || {
             let copy = task.copy.filter(|copy| copy.report.band.is_prod())?;
             let lost_processes = copy.report.oom_kills.is_some_and(|kills| kills.cause == Cause::OomHost);
-            let node = Some(copy.id).filter(|_| lost_processes || was_killed_by_node(copy.report))?;
+            let node = (lost_processes || was_killed_by_node(copy.report)).then_some(copy.id)?;
             let outgrown = self.outgrown(node).filter(|outgrown| !outgrown.can_leave(copy.report))?;
             Some(outgrown.fix(&self.key.owner, ""))
         };

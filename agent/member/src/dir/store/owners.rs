@@ -52,7 +52,7 @@ pub(super) fn assign(write: &WriteTransaction, owner: &str, ranges: u32) -> Resu
                 record["spec"]["container"]["stack"].as_str().map(|stack| format!("{owner}/{stack}")),
             );
         }
-        let mut idle = owners.extract_if(|other, number| number < ranges && !busy.contains(other))?;
+        let mut idle = owners.extract_if(.., |other, number| number < ranges && !busy.contains(other))?;
         free = idle.next().transpose()?.map(|(_, number)| number.value());
     }
     if let Some(number) = free {

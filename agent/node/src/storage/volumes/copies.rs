@@ -17,7 +17,7 @@ use model::{
     ids::{Generation, JobKey, NodeId},
     volume::VolumeKey,
 };
-use nix::fcntl::{RenameFlags, renameat2};
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use oci::{container, storage::sized_dir::unmount_images_below};
 use ring::digest::{SHA256, digest};
 use serde::{Serialize, de::DeserializeOwned};
@@ -98,7 +98,7 @@ impl Volumes {
         write_json(&new.join(LAST_USE_FILE), &LastUse { generation })?;
         File::open(new)?.sync_all()?;
         private_files::create_directory(&dir)?;
-        renameat2(None, new, None, &dir, RenameFlags::RENAME_EXCHANGE)?;
+        renameat2(AT_FDCWD, new, AT_FDCWD, &dir, RenameFlags::RENAME_EXCHANGE)?;
         // The directories of the job and of its owner may be new too.
         dir.ancestors().skip(1).take(3).try_for_each(|parent| File::open(parent)?.sync_all())?;
         // The mounts of the old volumes have moved with their directory.

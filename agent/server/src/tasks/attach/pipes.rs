@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    os::fd::{AsRawFd as _, OwnedFd},
+    os::fd::OwnedFd,
     pin::Pin,
     sync::{
         Arc,
@@ -149,7 +149,7 @@ pub(super) struct Terminal(Arc<AsyncFd<OwnedFd>>);
 
 impl Terminal {
     pub(super) fn new(master: OwnedFd) -> io::Result<Terminal> {
-        fcntl(master.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        fcntl(&master, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         // SAFETY: the registered value owns the descriptor and only gives out references to it.
         let registered = unsafe { AsyncFd::register(master) };
         Ok(Terminal(Arc::new(registered.map_err(io::Error::from)?)))
@@ -170,7 +170,7 @@ impl AsyncRead for Terminal {
         loop {
             let mut ready = ready!(self.0.poll_read_ready(cx))?;
             let into = buffer.initialize_unfilled();
-            let done = ready.try_io(|fd| Ok(nix::unistd::read(fd.as_raw_fd(), into)?));
+            let done = ready.try_io(|fd| Ok(nix::unistd::read(fd, into)?));
             if let Ok(read) = done {
                 return Poll::Ready(read.map(|read| buffer.advance(read)));
             }

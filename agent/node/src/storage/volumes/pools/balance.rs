@@ -13,7 +13,7 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io,
-    os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
+    os::unix::fs::MetadataExt as _,
     panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
     thread,
@@ -220,7 +220,7 @@ fn resize_ballast(pool: &SizedDir, target: u64) -> io::Result<()> {
     if target <= now {
         return ballast.set_len(target);
     }
-    match fallocate(ballast.as_raw_fd(), FallocateFlags::empty(), now as i64, (target - now) as i64) {
+    match fallocate(&ballast, FallocateFlags::empty(), now as i64, (target - now) as i64) {
         // The tenant has written meanwhile, and the ballast has taken what was left.
         Ok(()) | Err(Errno::ENOSPC) => Ok(()),
         Err(error) => Err(error.into()),
