@@ -341,7 +341,7 @@ impl Authority {
     /// Creates the key and certificate of a new cell's authority.
     pub fn create(cell_name: &str) -> Result<AuthorityKey, TlsError> {
         let make = |source| TlsError::Make { what: "an authority", source };
-        let key = KeyPair::generate().map_err(make)?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(make)?;
         let certificate = params(cell_name).self_signed(&key).map_err(make)?.pem();
         Ok(AuthorityKey { version: 1, key: key.serialize_pem(), certificate })
     }

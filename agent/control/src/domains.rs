@@ -151,7 +151,7 @@ impl Keeper {
         let account = match self.account()? {
             Some(key) => key,
             None => {
-                let key = KeyPair::generate().map_err(failed)?;
+                let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
                 self.store(ACCOUNT, key.serialize_pem().as_bytes()).await?;
                 key
             }

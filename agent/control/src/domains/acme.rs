@@ -105,7 +105,7 @@ async fn try_order(settings: &DomainSettings, account: &KeyPair, name: &str) -> 
             return Err(format!("the order has the status {:?}", other?).into());
         }
     }
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut request = CertificateParams::new([name.to_owned()])?;
     request.distinguished_name = DistinguishedName::new();
     order.finalize_csr(request.serialize_request(&key)?.der()).await?;

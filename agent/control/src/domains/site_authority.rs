@@ -24,7 +24,7 @@ const BACKDATED_MS: u64 = DAY_MS;
 
 /// Creates an authority. Returns its root certificate and its key in PEM.
 pub(super) fn create(now_ms: u64) -> Result<String, Refusal> {
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let mut params = root_params(&key);
     set_validity(&mut params, now_ms.saturating_sub(BACKDATED_MS), now_ms + ROOT_LIFETIME_MS);
     let root = params.self_signed(&key).map_err(failed)?;
@@ -48,7 +48,7 @@ pub(super) fn issue(authority: &[u8], name: &str, now_ms: u64) -> Result<Issued,
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.use_authority_key_identifier_extension = true;
     set_validity(&mut params, from_ms, until_ms);
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let leaf = params.signed_by(&key, &issuer).map_err(failed)?;
     let chain = format!("{}{}", leaf.pem(), pem("CERTIFICATE", &root));
     Ok(Issued { chain, key: key.serialize_pem(), from_ms, until_ms })
