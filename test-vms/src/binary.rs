@@ -48,14 +48,12 @@ pub fn hello() -> Result<PathBuf> {
     path.canonicalize().map_err(Error::file("find", &path))
 }
 
-/// The directory in which cargo puts the programs of this profile. Test programs are in its subdirectory `deps`.
+/// The directory in which cargo puts the programs of this profile. Test programs are in `build/PACKAGE/HASH/out` below it.
 fn build_directory() -> Result<PathBuf> {
     let mut path = env::current_exe().map_err(Error::file("find", "the running program"))?;
     path.pop();
-    if path.ends_with("deps") || path.ends_with("examples") {
-        path.pop();
-    }
-    Ok(path)
+    let levels = if path.ends_with("out") { 4 } else { usize::from(path.ends_with("examples")) };
+    Ok(path.ancestors().nth(levels).unwrap_or(&path).to_owned())
 }
 
 /// The build stamp of this checkout's binaries, up to the ledger level. `agent/control/src/upgrades/binary.rs` defines its form.

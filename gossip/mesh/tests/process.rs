@@ -51,7 +51,8 @@ impl Node {
         ip("link set lo up");
         let temp = tempfile::tempdir().unwrap();
         let settings = Settings {
-            exe: env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples/mesh_process"),
+            // Cargo puts a test program into PROFILE/build/PACKAGE/HASH/out.
+            exe: env::current_exe().unwrap().ancestors().nth(5).unwrap().join("examples/mesh_process"),
             dir: temp.path().join("mesh"),
             cgroups: Vec::new(),
             cpu: NodeCpu { capacity_milli: 2000, production_cgroups: Vec::new() },

@@ -145,9 +145,9 @@ pub fn shim() -> PathBuf {
 }
 
 fn example(name: &str) -> PathBuf {
-    // target/TRIPLE/debug/deps/container-HASH → target/TRIPLE/debug/examples/NAME
+    // target/TRIPLE/debug/build/oci/HASH/out/it-HASH → target/TRIPLE/debug/examples/NAME
     let exe = std::env::current_exe().unwrap();
-    let exe = exe.parent().unwrap().parent().unwrap().join("examples").join(name);
+    let exe = exe.ancestors().nth(5).unwrap().join("examples").join(name);
     assert!(exe.exists(), "{} is built by `cargo test` and `cargo nextest run`", exe.display());
     exe
 }

@@ -109,7 +109,8 @@ pub fn run(command: &str) {
 /// The example `responder`.
 pub fn exe() -> PathBuf {
     let exe = std::env::current_exe().unwrap();
-    exe.parent().unwrap().parent().unwrap().join("examples/responder")
+    // Cargo puts a test program into PROFILE/build/PACKAGE/HASH/out.
+    exe.ancestors().nth(5).unwrap().join("examples/responder")
 }
 
 pub fn zone(jobs: &[(&str, &str)]) -> Zone {

@@ -81,7 +81,8 @@ impl World {
             pair: Pair::new(NodeId(1)),
             bytes: 64 * MIB,
             endpoint: None,
-            exe: env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples/mirror_process"),
+            // Cargo puts a test program into PROFILE/build/PACKAGE/HASH/out.
+            exe: env::current_exe().unwrap().ancestors().nth(5).unwrap().join("examples/mirror_process"),
             // The path is too long for a socket address.
             temp: TempDir::with_prefix("mirror-".repeat(16)).unwrap(),
         };
