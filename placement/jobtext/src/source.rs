@@ -47,6 +47,9 @@ pub struct Recorded {
     pub named: Vec<String>,
     /// The texts of all Compose files.
     pub files: BTreeMap<String, String>,
+    /// Who has written these texts on the page. The next `covey up` may not have them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub edited_by: Option<String>,
     /// Whether each path that the converter has looked at is a directory. `None` if it does not exist.
     pub is_directory: BTreeMap<String, Option<bool>>,
     /// The mounted files, by their [`mount_key`].

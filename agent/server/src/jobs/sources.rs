@@ -109,6 +109,7 @@ impl ReadHandler for calls::ShowSource {
                 asked_node,
                 files: recorded.source_files(),
                 ignored: stack.ignored().iter().cloned().collect(),
+                edited_by: recorded.edited_by,
                 recreated: recorded.recreated,
                 user: principal.name().to_owned(),
                 other_owners: other_owners(ledger, &principal, &key),

@@ -347,6 +347,16 @@ services:
     assert!(dropped["job"] == "shop-old" && dropped["to"].is_null(), "{plan}");
     assert_eq!(post("change", &renamed)["dropped"], json!(["shop-old"]));
     assert_eq!(ask_about_shop(&node, "source?release=1", None)["files"][0]["text"], file);
+
+    // The local file lacks the edit.
+    for (options, reason) in
+        [(&[][..], "edited on the web page"), (&["--keep-changes"], "covey stack source shop")]
+    {
+        let refused = node.covey(&[&["up", &own, "--stack", "shop"], options].concat());
+        assert!(!refused.status.success() && text(&refused).contains(reason), "{}", text(&refused));
+    }
+    assert!(node.covey(&["up", &own, "--stack", "shop", "--overwrite", "--prune"]).status.success());
+    assert_eq!(ask_about_shop(&node, "source", None)["edited_by"], Value::Null);
 }
 
 #[testing::needs(root, tools)]

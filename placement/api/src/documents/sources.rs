@@ -18,6 +18,9 @@ pub struct StackSource {
     pub read: u64,
     /// The Compose files, beginning with the main one. Empty if the stack has no source.
     pub files: Vec<SourceFile>,
+    /// Who has written the files on the page, unless they were deployed from a machine since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub edited_by: Option<String>,
     /// How the jobs differ from what the files describe.
     pub edits: Vec<Edit>,
     /// The folder in which the stack runs in place, or ran before it was removed.

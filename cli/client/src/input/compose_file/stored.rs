@@ -276,6 +276,11 @@ impl<'a> Converter<'a> {
             let by = old.by.as_deref().unwrap_or("covey");
             changes.push(format!("{name}, which {by} set ({})", output::sources::origin(old.origin)));
         }
+        // A follower names its commit, and the repository decides what the files are.
+        let is_own_deployment = request.options.copy.is_none() && request.options.commit.is_none();
+        let editor = self.editor_of_other_files(draft).filter(|_| is_own_deployment);
+        changes
+            .extend(editor.iter().map(|by| format!("the Compose file, which {by} edited on the web page")));
 
         self.keeps_edits = request.on_changes == OnChanges::Keep;
         if !changes.is_empty() && request.options.copy.is_none() {
@@ -290,6 +295,11 @@ impl<'a> Converter<'a> {
                 self.keeps_edits = ask_to_keep()?;
             }
         }
+        if editor.is_some() && self.keeps_edits && purpose == Purpose::Run {
+            let message = "an edit from the web page cannot be merged into your Compose file";
+            let hint = format!("`covey stack source {}` prints the edited file", draft.stack.name);
+            return Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)));
+        }
         for name in names {
             if self.keeps_edits {
                 self.kept.insert(name.clone());
@@ -303,6 +313,14 @@ impl<'a> Converter<'a> {
         self.input.stored = interpolated(&self.usable);
         self.input.overrides = values_from(&self.usable, &[VariableOrigin::Set]);
         Ok(())
+    }
+
+    /// Returns who has edited the stored files on the page, if the draft has other texts.
+    fn editor_of_other_files(&self, draft: &Conversion) -> Option<String> {
+        let offered = draft.source.source_files();
+        let is_same =
+            offered.iter().map(|file| &file.text).eq(self.source.files.iter().map(|file| &file.text));
+        self.source.edited_by.clone().filter(|_| !is_same)
     }
 
     /// Returns the stored edits of these jobs.

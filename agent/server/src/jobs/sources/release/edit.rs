@@ -137,8 +137,8 @@ impl<'a> Edit<'a> {
         }
         if source != old_source {
             source.check_size()?;
+            source.edited_by = Some(draft.cx.stamp.principal.name().to_owned());
             let stored = draft.inputs.source.get_or_insert_default();
-            // The client encodes it in the same way, so its `covey up` of the same files changes nothing.
             stored.json = json!(source).to_string().into();
             stored.ignored.clone_from(&source.ignored);
             draft.inputs.kind = ReleaseKind::Deploy;
