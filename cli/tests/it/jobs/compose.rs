@@ -361,6 +361,24 @@ services:
 
 #[testing::needs(root, tools)]
 #[test]
+fn an_edited_file_replaces_only_the_settings_that_it_changes() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let release = |mut body: Value, environment: &str| {
+        let file =
+            format!("services:\n  web: {{ image: 'hello:1', scale: 0, environment: {environment} }}\n");
+        body["files"] = json!({"compose.yaml": file});
+        assert_eq!(ask_about_shop(&node, "change", Some(&body))["error"], Value::Null);
+    };
+    release(json!({"read": 0}), "{ A: first, B: first }");
+    assert!(node.covey(&["set", "shop-web", "task.env.A=set", "task.env.B=set"]).status.success());
+    release(json!({}), "{ A: edited, B: first }");
+    let job = node.json(&["job", "shop-web", "--show-env", "--json"]);
+    let environment = &job["document"]["task"]["env"];
+    assert!(environment["A"] == "edited" && environment["B"] == "set", "{environment}");
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn a_plan_knows_the_step_that_it_creates() {
     let node = Node::start("cpu=2,memory=2GiB");
     let file = "services:

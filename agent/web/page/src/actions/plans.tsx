@@ -61,7 +61,7 @@ export async function set(target: Target, settings: Setting[], again: boolean): 
   const effects = [
     update && isOpen(update) && 'This includes the rest of the open update.',
     stack &&
-      `The files of the stack ${stack} stay as they are. Change them too, or a later release undoes this.`,
+      `The files of the stack ${stack} stay as they are. Change them too, or covey up asks whether to undo this.`,
   ];
   return {
     effect: effects.filter(Boolean).join(' '),

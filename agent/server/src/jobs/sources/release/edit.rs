@@ -27,7 +27,7 @@ use model::{
     job::stack::STACK_LABEL,
 };
 use oci_image::digest::Digest;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Draft, convert, needs_build, needs_client, volume_facts};
 use crate::{
@@ -92,6 +92,12 @@ pub(crate) async fn plan(
     Ok(plan)
 }
 
+/// Returns what the files say about the key of an edit. If that changes, the files replace the edit.
+fn value_in<'a>(stack: &'a compose::Stack, edit: &ledger::stacks::Edit) -> Option<&'a Value> {
+    let job = stack.jobs.iter().find(|job| job.name == edit.job)?;
+    edit.path.iter().try_fold(&job.document, |table, key| table.get(key))
+}
+
 /// A release with other files or variables that is being prepared.
 struct Edit<'a> {
     draft: Draft<'a>,
@@ -153,6 +159,11 @@ impl<'a> Edit<'a> {
         let volumes = facts.volumes.clone();
         // If the old inputs are not valid, every build and secret counts as changed.
         let old = convert(&self.old_source, &self.old_variables, &facts).await.unwrap_or_default();
+        if self.source != self.old_source && !self.draft.inputs.edits.is_empty() {
+            // Like `old`, this lacks what the images declare.
+            let edited = convert(&self.source, &self.draft.inputs.variables, &facts).await?;
+            self.draft.inputs.edits.retain(|edit| value_in(&old, edit) == value_in(&edited, edit));
+        }
         let new = self.draft.convert(&self.source, facts).await?;
         self.carry_over(&old, &new)?;
         if self.draft.base.number == 0 {
