@@ -60,6 +60,11 @@ impl Members {
         Members { jobs, waiting }
     }
 
+    fn by_label(core: &PlacerCore, ledger: &Ledger, key: &StackKey) -> Members {
+        let owned = ledger.jobs_of(&key.owner).filter_map(|(job, _)| core.job(job));
+        Members { jobs: owned.filter(|job| job.is_member_of(key)).collect(), waiting: BTreeMap::new() }
+    }
+
     fn without_release(self, ledger: &Ledger, key: &StackKey) -> StackDetails {
         StackDetails {
             name: key.name.clone(),
@@ -167,14 +172,18 @@ impl ReadHandler for calls::SummarizeStack {
         let reader = cx.stamp.principal.clone();
         Query::from_survey(move |view| {
             let ledger = &view.seen.ledger;
-            let members = Members::new(view.core, ledger, &key);
-            // Jobs that only share the stack's label have no release, and neither do those of covey 2.0.0.
-            let is_unreleased = !members.jobs.is_empty()
-                && readable_stack(ledger, &reader, &key).is_err_and(|why| why.code != ErrorCode::Denied);
-            let details = match is_unreleased {
-                true => members.without_release(ledger, &key),
-                false => members.into_details(view.seen, &reader, &key, None)?,
-            };
+            let details =
+                match Members::new(view.core, ledger, &key).into_details(view.seen, &reader, &key, None) {
+                    // Jobs that only share the stack's label have no release, and neither do those of covey 2.0.0.
+                    Err(why) if why.code != ErrorCode::Denied => {
+                        let labelled = Members::by_label(view.core, ledger, &key);
+                        if labelled.jobs.is_empty() {
+                            return Err(why);
+                        }
+                        labelled.without_release(ledger, &key)
+                    }
+                    details => details?,
+                };
             let mut overview = view.survey.stack(view.core, view.seen, details, view.may_read);
             let releases = ledger.stacks.get(&key).into_iter().flat_map(|stack| stack.releases.iter().rev());
             overview.releases = releases.map(|release| describe(release, &key, &reader)).collect();

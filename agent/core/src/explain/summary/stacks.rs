@@ -64,13 +64,15 @@ impl Survey {
     ) -> StackOverview {
         let ledger = &*seen.ledger;
         let key = StackKey { owner: stack.owner.clone(), name: stack.name.clone() };
-        let mut uids: BTreeSet<Uid> = ledger.members(&key).map(|(_, record)| record.uid).collect();
+        let keys: Vec<JobKey> = stack.jobs.iter().map(|job| key.sibling(&job.name)).collect();
+        let members = || keys.iter().filter_map(|job| Some((job, ledger.jobs.get(job)?)));
+        let mut uids: BTreeSet<Uid> = members().map(|(_, record)| record.uid).collect();
         uids.extend(ledger.jobs.get(&follower_of(&key)).map(|record| record.uid));
         let problems: Vec<_> = self.problems.iter().filter(|found| !found.jobs.is_disjoint(&uids)).collect();
         let prefix = format!("{}-", key.name);
         let mut services = Vec::new();
         let mut total_cost = 0;
-        for (job, record) in ledger.members(&key) {
+        for (job, record) in members() {
             let Some(census) = core.job_census(job) else { continue };
             total_cost += cost(&census);
             let (row, update) = census.status();
