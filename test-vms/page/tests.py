@@ -453,7 +453,7 @@ services:
         second_text = self.open_stack(second).replace("      TOKEN:", "      SECOND: two\n      TOKEN:")
         self.plan(second, "compose.yaml", second_text, "task.env.SECOND")
         first_text = self.open_stack(first).replace("    scale: 0", "    scale: 0\n    environment: {FIRST: one}")
-        self.plan(first, "compose.yaml", first_text, "task.env.FIRST")
+        self.plan(first, "compose.yaml", first_text, "task.env")
         # Otherwise the second editor could learn of the other release before it tries its own.
         second.route("**/source", lambda route: route.abort())
         press(first, "Release")
