@@ -83,7 +83,7 @@ function Secrets({ stack: { owner, name, services } }: { stack: Stack }) {
   return (
     <Section heading="Secrets">
       {!secrets && <Placeholder error={error} rows={2} />}
-      {secrets?.length === 0 && <Note>No service of this stack uses a secret.</Note>}
+      {secrets?.length === 0 && <Note>No secret has been set for this stack.</Note>}
       {secrets && secrets.length > 0 && (
         <Table
           rows={secrets}
