@@ -1,7 +1,7 @@
 // One task: its log, its runs and events, its usage, and the ways to look inside it.
 import type { ComponentChildren } from 'preact';
 import { ActionButton } from '../actions';
-import { type Schema, mayRead, useLive, useSummaryPart } from '../api';
+import { type Schema, mayChange, mayRead, useLive, useSummaryPart } from '../api';
 import { type ViewProps, link } from '../lib/address';
 import { useEvents } from '../lib/events';
 import { CPU, RESOURCES, type Resource, ago, amountText, percent, plural, sentence } from '../lib/format';
@@ -225,7 +225,7 @@ export default function TaskView({ args: [owner, name, number] }: ViewProps) {
       {usage}
       <MetricSection task={task} />
       <VolumeSection task={task} />
-      {canBeEntered({ task, job }) && <LookInside task={task} />}
+      {canBeEntered({ task, job }) && mayChange(owner) && <LookInside task={task} />}
       <TaskFacts task={task} job={job} />
     </>
   );
