@@ -39,7 +39,7 @@ function Row({ stack }: { stack: Stack }) {
       <td class="soft opt members">{serviceNames(stack)}</td>
       <td class="num soft">
         {stack.failed_release ? (
-          <span class="bad">{stack.failed_release} failed</span>
+          <span class="bad">{stack.failed_release} (failed)</span>
         ) : (
           (stack.release ?? '–')
         )}
