@@ -569,7 +569,8 @@ class Step2Sample(PageTest):
         page.reload()
         for name, text in [("Domains", "does not point to this cell"), ("Secrets", "wiki-password"),
                            ("Users", "0.00 of 2.00"), ("Volumes", "pages")]:
-            press(page, "More")
+            # On a phone, the button also counts the updates that wait for a decision.
+            page.get_by_role("button", name=re.compile("^More")).click()
             page.get_by_role("link", name=name, exact=True).click()
             expect(page.locator(".records")).to_contain_text(text)
             self.assertNotIn("hunter2", page.content())
