@@ -10,13 +10,14 @@ mod traces;
 use std::{env, fs::File, io::Write, path::Path, thread};
 
 use estimate::{CPU, MEMORY, Preset};
-use test_vms::simulate::overcommit::{Policy, PolicyScore, Trace, TraceRow, replay};
+use test_vms::simulate::overcommit::{Policy, PolicyScore, Timing, Trace, TraceRow, replay};
 
 use self::traces::Size;
 
 const SEED: u64 = 1;
 const MIB: f64 = 1048576.0;
 const DAY_MS: u64 = 86_400_000;
+const TIMING: Timing = Timing { horizon_ms: DAY_MS, warm_up_ms: 0 };
 const COVEY: Policy = Policy::Covey(Preset::Normal);
 
 /// The results for one resource.
@@ -47,7 +48,7 @@ fn to_trace(name: &str, rows: &[traces::Row]) -> Trace {
 }
 
 fn replayed(name: &str, trace: &Trace) -> [Figures; 2] {
-    let replay = replay(trace, DAY_MS, &[COVEY, Policy::Max, Policy::Oracle], || ());
+    let replay = replay(trace, TIMING, &[COVEY, Policy::Max, Policy::Oracle], || ());
     let scores = replay.scores();
     [CPU, MEMORY].map(|resource| {
         let of = |policy| *scores.iter().find(|s| s.resource == resource && s.policy == policy).unwrap();
@@ -130,7 +131,7 @@ fn forecasts_are_rarely_too_low_over_ten_days() {
 #[test]
 fn two_weeks_of_steady_noise_rarely_exceed_the_forecast() {
     let trace = to_trace("steady", &traces::steady(SEED));
-    for score in replay(&trace, DAY_MS, &[COVEY], || ()).scores() {
+    for score in replay(&trace, TIMING, &[COVEY], || ()).scores() {
         println!("steady: {score:?}");
         assert!(score.savings_ratio >= 0.80 && score.violation_rate <= 0.01, "{score:?}");
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Write, fs};
 
 use test_vms::simulate::overcommit::{Policy, replay};
 
-use super::{COVEY, DAY_MS, SEED, to_trace, traces};
+use super::{COVEY, DAY_MS, SEED, TIMING, to_trace, traces};
 
 const PLOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/overcommit.svg");
 const NODE: usize = 0;
@@ -31,7 +31,7 @@ fn line(amounts: &[f64], most: f64, color: &str, name: &str) -> String {
 fn the_plot_in_the_documentation_is_current() {
     let rows = traces::make("services", SEED, traces::Size::first_days("services"));
     let trace = to_trace("plot", &rows);
-    let replay = replay(&trace, DAY_MS, &[COVEY, Policy::Limit], || ());
+    let replay = replay(&trace, TIMING, &[COVEY, Policy::Limit], || ());
     let of = |policy| {
         let first_day = replay.predictions().filter(|(time_ms, ..)| *time_ms < DAY_MS);
         let here = first_day.filter(|(_, node, by, _)| *by == policy && *node == format!("n{NODE:03}"));

@@ -47,6 +47,21 @@ fn there_is_a_row_for_each_policy_and_resource() {
 }
 
 #[test]
+fn the_comparison_at_equal_risk_and_the_evictions_leave_out_the_warm_up() {
+    let options = ["--policy", "covey", "--warm-up", "2h", "--equal-risk", "--evictions", "--json"];
+    let (_scratch, done) = simulate(&trace(), &options);
+    let document = done.json();
+    assert_eq!(document["items"][0]["samples"], 48, "{document}");
+    let rules = document["equal_risk"].as_array().unwrap();
+    let names: Vec<&Value> = rules.iter().map(|rule| &rule["policy"]).collect();
+    assert_eq!(names, ["week-peak", "week-task-peaks", "week-peak", "week-task-peaks"]);
+    // The usage repeats, so the earlier peak is enough.
+    assert!((rules[0]["factor"].as_f64().unwrap() - 1.0).abs() < 1e-9, "{document}");
+    let outcome = &document["evictions"][0];
+    assert!(outcome["gained_ratio"].as_f64().unwrap() > 0.5 && outcome["evicted_tasks"] == 0, "{outcome}");
+}
+
+#[test]
 fn predictions_are_written_to_a_file() {
     let (scratch, _) = simulate(&trace(), &[]);
     let file = scratch.file("predictions.csv", "");

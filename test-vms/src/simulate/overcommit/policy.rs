@@ -4,6 +4,8 @@ use std::{fmt, str::FromStr};
 
 use estimate::Preset;
 
+use super::rule::Rule;
+
 /// How a peak is predicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Policy {
@@ -15,6 +17,8 @@ pub enum Policy {
     RcLike,
     NSigma,
     Max,
+    /// The last week's peak times 1.25.
+    Weekly(Rule),
     /// The best constant share of the limits, in hindsight.
     Const,
     /// The real peak.
@@ -23,7 +27,7 @@ pub enum Policy {
 
 impl Policy {
     /// All policies, with covey's presets first.
-    pub const ALL: [Policy; 10] = [
+    pub const ALL: [Policy; 12] = [
         Policy::Covey(Preset::Normal),
         Policy::Covey(Preset::Conservative),
         Policy::Covey(Preset::Aggressive),
@@ -34,7 +38,17 @@ impl Policy {
         Policy::Max,
         Policy::Const,
         Policy::Oracle,
+        Policy::Weekly(Rule::NodePeak),
+        Policy::Weekly(Rule::TaskPeaks),
     ];
+
+    /// Returns the estimator's preset, if this is one of covey's own policies.
+    pub fn preset(self) -> Option<Preset> {
+        match self {
+            Policy::Covey(preset) => Some(preset),
+            _ => None,
+        }
+    }
 
     /// Returns the policy's name, as accepted by `FromStr`.
     pub fn as_str(self) -> &'static str {
@@ -47,6 +61,8 @@ impl Policy {
             Policy::RcLike => "rc-like",
             Policy::NSigma => "n-sigma",
             Policy::Max => "max",
+            Policy::Weekly(Rule::NodePeak) => "week-peak",
+            Policy::Weekly(Rule::TaskPeaks) => "week-task-peaks",
             Policy::Const => "const",
             Policy::Oracle => "oracle",
         }

@@ -19,20 +19,18 @@ pub fn final_reservations(trace: &Trace, settings: Settings) -> Vec<EstimatedTas
 }
 
 fn estimate_node(node: &NodeTrace, settings: Settings) -> Vec<EstimatedTask> {
-    let ids: Vec<Arc<str>> = node.tasks.iter().map(|task| task.as_str().into()).collect();
     let mut estimator = Estimator::new(settings, EstimatorState::default());
     let mut present = Vec::new();
     for (at, now_ms) in node.times_ms.iter().enumerate() {
         let samples = node.at(at);
         present.clear();
         present.extend(samples.iter().map(|sample| PresentTask {
-            task: ids[sample.task as usize].clone(),
+            task: Arc::clone(node.task(sample)),
             limit: sample.limit.map(f64::from),
             usual: None,
         }));
         estimator.set_tasks(*now_ms, &present);
-        let usage = samples.iter().map(|sample| (&ids[sample.task as usize], sample.usage.map(f64::from)));
-        estimator.observe(*now_ms, usage);
+        estimator.observe(*now_ms, node.usage_by_task(at));
     }
     let estimated = |task: &PresentTask| {
         Some(EstimatedTask { limit: task.limit, reservation: estimator.reservation(&task.task)? })

@@ -1,8 +1,8 @@
 //! A usage trace: nodes, their tasks, and samples in the order of time.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use estimate::Amounts;
+use estimate::{Amounts, CPU, MEMORY};
 
 /// One task at one sample.
 #[derive(Debug, Clone, PartialEq)]
@@ -38,7 +38,7 @@ pub(super) struct Sample {
 pub(crate) struct NodeTrace {
     pub(super) name: String,
     /// The unique task names.
-    pub(super) tasks: Vec<String>,
+    pub(super) tasks: Vec<Arc<str>>,
     places: BTreeMap<String, u32>,
     pub(super) times_ms: Vec<u64>,
     /// Index of the first sample of each time.
@@ -55,6 +55,31 @@ impl NodeTrace {
         &self.samples[self.begins[at]..end]
     }
 
+    /// The name of a sample's task.
+    pub(super) fn task(&self, sample: &Sample) -> &Arc<str> {
+        &self.tasks[sample.task as usize]
+    }
+
+    /// Each task's usage at the node's `at`-th time, in the form that the estimator takes.
+    pub(super) fn usage_by_task(&self, at: usize) -> impl Iterator<Item = (&Arc<str>, Amounts)> {
+        self.at(at).iter().map(|sample| (self.task(sample), sample.usage.map(f64::from)))
+    }
+
+    /// The total usage at the node's `at`-th time.
+    pub(super) fn usage(&self, at: usize) -> Amounts {
+        self.sum(at, |sample| sample.usage)
+    }
+
+    /// The sum of the limits at the node's `at`-th time.
+    pub(super) fn limits(&self, at: usize) -> Amounts {
+        self.sum(at, |sample| sample.limit)
+    }
+
+    fn sum(&self, at: usize, amounts: impl Fn(&Sample) -> [f32; 2]) -> Amounts {
+        [CPU, MEMORY]
+            .map(|resource| self.at(at).iter().map(|sample| f64::from(amounts(sample)[resource])).sum())
+    }
+
     fn push(&mut self, row: &TraceRow<'_>) -> Result<(), TraceError> {
         let task = match self.places.get(row.task) {
             Some(&task) if self.seen_ms[task as usize] == row.time_ms => {
@@ -68,7 +93,7 @@ impl NodeTrace {
             None => {
                 let task = self.tasks.len() as u32;
                 self.places.insert(row.task.to_owned(), task);
-                self.tasks.push(row.task.to_owned());
+                self.tasks.push(row.task.into());
                 self.seen_ms.push(row.time_ms);
                 task
             }

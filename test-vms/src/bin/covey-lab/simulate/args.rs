@@ -100,12 +100,15 @@ pub(crate) struct Placement {
 /// The trace is a CSV file sorted by time, with one row for each task and sample, and with the columns time_s, node, task, band,
 /// cpu_limit_milli, cpu_milli, memory_limit_mib and memory_mib in any order. Tasks named JOB/INDEX belong to the same job.
 ///
-/// The policies are covey, covey-conservative, covey-aggressive, limit, borg-default, rc-like, n-sigma, max, const and oracle.
+/// The policies are covey, covey-conservative, covey-aggressive, limit, borg-default, rc-like, n-sigma, max, const, oracle,
+/// week-peak and week-task-peaks. The last two multiply the last week's peak by 1.25: the peak of the node's total, or the sum
+/// of its tasks' peaks.
 /// The file of --predictions has the columns time_s, node, policy and predicted_peak_milli.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey-lab simulate overcommit --trace week.csv\n  covey-lab simulate overcommit --trace week.csv --policy \
-                        max --horizon 6h --json"
+                        max --horizon 6h --json\n  covey-lab simulate overcommit --trace month.csv --policy covey --warm-up 7d \
+                        --equal-risk --evictions"
 )]
 pub(crate) struct Overcommit {
     /// Trace file (CSV)
@@ -117,6 +120,15 @@ pub(crate) struct Overcommit {
     /// Time for which peaks are predicted, from 1m to 366d
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_horizon)]
     pub(crate) horizon: Duration,
+    /// Leave this first part of the trace out of the results
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = humantime::parse_duration)]
+    pub(crate) warm_up: Duration,
+    /// Also tune the factors of week-peak and week-task-peaks until they are too low as often as covey's policies
+    #[arg(long)]
+    pub(crate) equal_risk: bool,
+    /// Also fill the nodes with batch work under covey's policies, and show the gain and the harm
+    #[arg(long)]
+    pub(crate) evictions: bool,
     /// Write the CPU predictions to this CSV file
     #[arg(long, value_name = "FILE")]
     pub(crate) predictions: Option<PathBuf>,

@@ -11,7 +11,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
 pub(super) use self::{
-    overcommit::{overcommit, scored_resource},
+    overcommit::{equal_risk, evictions, overcommit, scored_resource},
     packing::{Packing, packing},
 };
 use super::failure::Failure;
