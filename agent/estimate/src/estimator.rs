@@ -47,7 +47,7 @@ struct Task {
 
 impl Task {
     fn new(usual: Option<UsualUsage>, now_ms: u64, part: u64) -> Self {
-        let start = |of: UsualUsage| RESOURCES.map(|r| Series::starting_at(of.peak[r], of.mean[r], part));
+        let start = |of: UsualUsage| RESOURCES.map(|r| Series::starting_at(of.peak[r], part));
         let now = usual.map_or([0.0; 2], |of| of.mean.map(|mean| mean as f32));
         let known_ms = usual.map_or(0, |of| of.observed_ms);
         Task { usage: usual.map(start), now, since_ms: now_ms, known_ms, ..Task::default() }
@@ -141,9 +141,7 @@ impl Estimator {
     pub fn observe<'a>(&mut self, now_ms: u64, usage: impl IntoIterator<Item = (&'a Arc<str>, Amounts)>) {
         let part = self.advance(now_ms);
         let now_ms = self.state.now_ms;
-        let remembered_ms = self.remembered_ms();
         let since_ms = now_ms.saturating_sub(self.state.sampled_ms) as f64;
-        let weight = |age_ms: f64| (since_ms / age_ms.clamp(1.0, remembered_ms)).min(1.0);
         let smoothing = 1.0 - (-since_ms / CPU_SMOOTHING_MS).exp();
         let before = self.peaks();
         let mut sum = [0.0; 2];
@@ -152,9 +150,7 @@ impl Estimator {
             let Some(task) = self.state.tasks.get_mut(task) else { continue };
             // An impossible value counts as the limit.
             let mut usage = valid_or(usage, task.limit.map(f64::from));
-            let mut share = 1.0;
             if task.usage.is_some() {
-                share = weight(task.age_ms(now_ms));
                 let last = f64::from(task.now[CPU]);
                 usage[CPU] = last + (usage[CPU] - last) * smoothing;
             }
@@ -162,7 +158,7 @@ impl Estimator {
             task.now = usage.map(|usage| usage as f32);
             let series = task.usage.get_or_insert_default();
             for resource in RESOURCES {
-                series[resource].add(usage[resource], share, part);
+                series[resource].add(usage[resource], part);
                 sum[resource] += usage[resource];
             }
         }
@@ -170,8 +166,7 @@ impl Estimator {
             self.rescale(before, part);
         }
         for resource in RESOURCES {
-            let share = weight(self.age_ms(resource));
-            self.state.sum[resource].add(sum[resource], share, part);
+            self.state.sum[resource].add(sum[resource], part);
             self.state.audit[resource].observe(sum[resource]);
         }
         self.state.sampled_ms = now_ms;
@@ -180,11 +175,20 @@ impl Estimator {
     /// What all tasks together need.
     pub fn forecast(&self) -> [Need; 2] {
         RESOURCES.map(|resource| {
-            let tasks = &self.state.tasks;
-            let now_ms = self.state.now_ms;
-            let untested = tasks.values().map(|task| task.untested(resource, now_ms, &self.settings)).sum();
-            let limit = tasks.values().map(|task| f64::from(task.limit[resource])).sum();
-            self.need(&self.state.sum[resource], untested, limit, self.age_ms(resource))
+            let mut untested = 0.0;
+            let mut limits = 0.0;
+            let mut separately = 0.0;
+            for task in self.state.tasks.values() {
+                let need = self.task_need(task, resource);
+                untested += need.untested;
+                limits += need.limit;
+                // A task can have used more than its limit here, which is only a request if it is automatic.
+                separately += need.total().max(need.seen);
+            }
+            // Together the tasks need no more than separately. Otherwise a task that uses its whole limit, as batch
+            // tasks often do, would add a margin that it can never use.
+            let limit = f64::min(limits, separately);
+            self.need(self.state.sum[resource].peak(), untested, limit, self.age_ms(resource))
         })
     }
 
@@ -196,12 +200,7 @@ impl Estimator {
     /// Returns a task's reservation, which initially equals its limit.
     pub fn reservation(&self, task: &str) -> Option<Amounts> {
         let task = self.state.tasks.get(task)?;
-        let now_ms = self.state.now_ms;
-        let series = task.usage.unwrap_or_default();
-        Some(RESOURCES.map(|resource| {
-            let untested = task.untested(resource, now_ms, &self.settings);
-            self.need(&series[resource], untested, task.limit[resource].into(), task.age_ms(now_ms)).total()
-        }))
+        Some(RESOURCES.map(|resource| self.task_need(task, resource).total()))
     }
 
     /// Returns a task's CPU usage over the last half minute, in thousandths of a core. Returns `None` while
@@ -211,9 +210,15 @@ impl Estimator {
         (task.age_ms(self.state.now_ms) > self.settings.hold_ms as f64).then_some(task.now[CPU].into())
     }
 
-    fn need(&self, series: &Series, untested: f64, limit: f64, age_ms: f64) -> Need {
-        let margin = self.settings.margin(series.deviation(), age_ms);
-        Need { seen: series.peak(), margin, untested, limit, age_ms: age_ms.min(self.remembered_ms()) }
+    fn task_need(&self, task: &Task, resource: usize) -> Need {
+        let now_ms = self.state.now_ms;
+        let untested = task.untested(resource, now_ms, &self.settings);
+        self.need(task.peak(resource), untested, task.limit[resource].into(), task.age_ms(now_ms))
+    }
+
+    fn need(&self, seen: f64, untested: f64, limit: f64, age_ms: f64) -> Need {
+        let margin = self.settings.margin(seen, age_ms);
+        Need { seen, margin, untested, limit, age_ms: age_ms.min(self.remembered_ms()) }
     }
 
     fn remembered_ms(&self) -> f64 {
@@ -251,7 +256,7 @@ impl Estimator {
             self.state.sum[resource].scale(by);
             self.state.audit[resource].scale(by);
             if before <= 0.0 {
-                self.state.sum[resource] = Series::starting_at(after, after, part);
+                self.state.sum[resource] = Series::starting_at(after, part);
             }
         }
     }

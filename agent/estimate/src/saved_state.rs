@@ -4,8 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::estimator::EstimatorState;
 
-/// The format that this agent reads and writes.
-const FORMAT_VERSION: u32 = 3;
+/// The format that this agent writes.
+const FORMAT_VERSION: u32 = 4;
+/// The format of covey 2.0.0. It has the same peaks, and a mean and a variance for each series, which are skipped.
+const OLDEST_FORMAT_VERSION: u32 = 3;
 /// The clock's first value. Not 0, since profiles from other nodes may be older than this node.
 const START_MS: u64 = 30 * 86_400_000;
 /// The longest advance between two calls. Time without samples does not age the data.
@@ -63,14 +65,14 @@ impl SavedState {
     /// Parses a saved state.
     ///
     /// # Errors
-    /// Fails if the data is corrupt or has a different format version.
+    /// Fails if the data is corrupt or has an unknown format version.
     pub fn read(bytes: &[u8]) -> Result<Self, ReadStateError> {
         #[derive(Deserialize)]
         struct Form {
             version: u32,
         }
         match serde_json::from_slice::<Form>(bytes)?.version {
-            FORMAT_VERSION => Ok(serde_json::from_slice(bytes)?),
+            OLDEST_FORMAT_VERSION..=FORMAT_VERSION => Ok(serde_json::from_slice(bytes)?),
             other => Err(ReadStateError::OtherFormat(other)),
         }
     }
@@ -108,7 +110,7 @@ mod tests {
         let kept = SavedState::new(EstimatorClock::default(), 7, EstimatorState::default());
         let text = serde_json::to_string(&kept).unwrap();
         assert_eq!(SavedState::read(text.as_bytes()).unwrap(), kept);
-        for version in [FORMAT_VERSION - 1, FORMAT_VERSION + 1] {
+        for version in [OLDEST_FORMAT_VERSION - 1, FORMAT_VERSION + 1] {
             let other = format!(r#"{{"version": {version}, "state": "another"}}"#);
             let read = SavedState::read(other.as_bytes());
             assert!(matches!(read, Err(ReadStateError::OtherFormat(found)) if found == version));

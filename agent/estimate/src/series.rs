@@ -1,4 +1,4 @@
-//! The peaks, mean and variance of one resource over time, for one task or for all tasks together.
+//! The peaks of one resource over time, for one task or for all tasks together.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,16 +14,13 @@ const PEAKS: usize = REMEMBERED_HORIZONS as usize + 1;
 pub(crate) struct Series {
     /// The highest value of each horizon, as a ring.
     peaks: [f32; PEAKS],
-    mean: f32,
-    variance: f32,
 }
 
 impl Series {
-    /// Creates a series seeded with a known peak and mean.
-    pub(super) fn starting_at(peak: f64, mean: f64, part: u64) -> Self {
+    /// Creates a series seeded with a known peak.
+    pub(super) fn starting_at(peak: f64, part: u64) -> Self {
         let mut series = Series::default();
-        series.add(mean, 1.0, part);
-        series.add(peak, 0.0, part);
+        series.add(peak, part);
         series
     }
 
@@ -32,18 +29,9 @@ impl Series {
         self.peaks.iter().copied().fold(0.0, f32::max).into()
     }
 
-    pub(super) fn deviation(&self) -> f64 {
-        f64::from(self.variance).sqrt()
-    }
-
-    /// Adds a sample. `weight` is its share of the moving average.
-    pub(super) fn add(&mut self, usage: f64, weight: f64, part: u64) {
-        debug_assert!((0.0..=1.0).contains(&weight), "a weight of {weight} could make the variance negative");
+    pub(super) fn add(&mut self, usage: f64, part: u64) {
         let peak = &mut self.peaks[(part / PARTS_PER_HORIZON) as usize % PEAKS];
         *peak = peak.max(usage as f32);
-        let off = usage - f64::from(self.mean);
-        self.mean += (off * weight) as f32;
-        self.variance = ((f64::from(self.variance) + off * off * weight) * (1.0 - weight)) as f32;
     }
 
     /// Raises each peak to the peak that `other` has for the same horizon.
@@ -61,8 +49,6 @@ impl Series {
 
     pub(super) fn scale(&mut self, by: f64) {
         self.peaks.iter_mut().for_each(|peak| *peak *= by as f32);
-        self.mean *= by as f32;
-        self.variance *= (by * by) as f32;
     }
 }
 

@@ -67,7 +67,7 @@ fn wave(at: usize, now_ms: u64) -> f64 {
 #[test]
 fn a_reservation_starts_at_the_limit_holds_falls_slowly_and_rises_at_once() {
     let mut node = Node::new();
-    let steady = |_, _| [100.0, 200.0];
+    let steady = |_, _| [50.0, 100.0];
     node.run(&["web/0"], 2000, 5 * MINUTE, steady);
     assert_eq!(node.reservation("web/0"), [1000.0; 2], "held for the time in which tasks start");
     let mut before = [1000.0; 2];
@@ -94,13 +94,13 @@ fn a_reservation_starts_at_the_limit_holds_falls_slowly_and_rises_at_once() {
 }
 
 #[test]
-fn a_task_of_a_known_job_starts_with_its_usual_usage() {
+fn a_task_of_a_known_job_starts_with_its_usual_usage_and_the_margin() {
     let mut node = Node::new();
     node.usual = Some(UsualUsage { peak: [300.0, 400.0], mean: [100.0, 350.0], observed_ms: DAY });
     node.present(&["web/7"]);
     let started = node.reservation("web/7");
     assert!(
-        (300.0..310.0).contains(&started[CPU]) && (400.0..410.0).contains(&started[MEMORY]),
+        (375.0..385.0).contains(&started[CPU]) && (500.0..510.0).contains(&started[MEMORY]),
         "{started:?}"
     );
     node.usual = None;
@@ -133,6 +133,48 @@ fn the_margin_stops_shrinking_after_one_horizon() {
     let margin = |age_ms: u64| settings.margin(10.0, age_ms as f64);
     assert!(margin(DAY / 2) > margin(DAY));
     assert_eq!(margin(100 * DAY), margin(DAY));
+}
+
+#[test]
+fn the_forecast_is_a_quarter_above_the_peak_of_the_week() {
+    let mut node = Node::new();
+    let in_turns = |at: usize, now: u64| [if now / HOUR % 2 == at as u64 { 300.0 } else { 100.0 }; 2];
+    node.run(&["web/0", "db/0"], HOUR, 7 * DAY, in_turns);
+    // The allowance for young tasks has almost gone.
+    assert!((500.0..501.0).contains(&node.peak()[MEMORY]), "{:?}", node.peak());
+}
+
+#[test]
+fn a_task_that_uses_its_whole_limit_adds_no_margin() {
+    let mut node = Node::new();
+    node.run(&["web/0", "sums/0"], HOUR, 7 * DAY, |at, _| if at == 0 { [400.0; 2] } else { [1000.0; 2] });
+    assert!((1500.0..1501.0).contains(&node.peak()[MEMORY]), "{:?}", node.peak());
+}
+
+#[test]
+fn usage_above_an_automatic_request_counts_in_the_forecast() {
+    let mut node = Node::new();
+    node.run(&["web/0", "db/0"], HOUR, 7 * DAY, |at, _| if at == 0 { [1400.0; 2] } else { [100.0; 2] });
+    assert!(node.peak()[CPU] >= 1500.0, "{:?}", node.peak());
+}
+
+#[test]
+fn a_node_that_is_upgraded_from_2_0_0_keeps_its_peaks() {
+    let series = r#"{"peaks": [0, 400, 0, 0, 0, 0, 100, 0], "mean": 120.5, "variance": 900}"#;
+    let audit = r#"{"forecasts": [0, 0, 0, 0, 0], "held": 7, "missed": 1}"#;
+    let now_ms = 38 * DAY;
+    let text = format!(
+        r#"{{"version": 3, "at_ms": {now_ms}, "horizon_ms": {DAY}, "state": {{
+            "tasks": {{"web/0": {{
+                "limit": [1000, 1000], "usage": [{series}, {series}], "now": [100, 100], "since_ms": 0, "known_ms": 0
+            }}}},
+            "departed": [{{"task": "db/0", "usage": [{series}, {series}], "part": 152}}],
+            "sum": [{series}, {series}], "audit": [{audit}, {audit}], "now_ms": {now_ms}, "sampled_ms": {now_ms}
+        }}}}"#
+    );
+    let (_, state) = SavedState::read(text.as_bytes()).unwrap().into_parts(DAY);
+    let estimator = Estimator::new(Settings::for_preset(Preset::Normal, DAY), state);
+    assert_eq!(estimator.forecast().map(|need| need.total().round()), [500.0; 2]);
 }
 
 #[test]

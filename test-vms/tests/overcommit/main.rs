@@ -10,7 +10,7 @@ mod traces;
 use std::{env, fs::File, io::Write, path::Path, thread};
 
 use estimate::{CPU, MEMORY, Preset};
-use test_vms::simulate::overcommit::{Policy, PolicyScore, Timing, Trace, TraceRow, replay};
+use test_vms::simulate::overcommit::{Policy, PolicyScore, Rule, Timing, Trace, TraceRow, replay};
 
 use self::traces::Size;
 
@@ -19,12 +19,13 @@ const MIB: f64 = 1048576.0;
 const DAY_MS: u64 = 86_400_000;
 const TIMING: Timing = Timing { horizon_ms: DAY_MS, warm_up_ms: 0 };
 const COVEY: Policy = Policy::Covey(Preset::Normal);
+const RULE: Policy = Policy::Weekly(Rule::NodePeak);
 
 /// The results for one resource.
 struct Figures {
     covey: PolicyScore,
-    /// What covey and `max` would save if they were raised, in hindsight, to the tolerated violation rate.
-    at_equal_harm: [f64; 2],
+    /// The rule of thumb, which has no allowance for new tasks and new nodes.
+    rule: PolicyScore,
 }
 
 /// The kinds of generated traces.
@@ -48,24 +49,21 @@ fn to_trace(name: &str, rows: &[traces::Row]) -> Trace {
 }
 
 fn replayed(name: &str, trace: &Trace) -> [Figures; 2] {
-    let replay = replay(trace, TIMING, &[COVEY, Policy::Max, Policy::Oracle], || ());
+    let replay = replay(trace, TIMING, &[COVEY, RULE, Policy::Oracle], || ());
     let scores = replay.scores();
     [CPU, MEMORY].map(|resource| {
         let of = |policy| *scores.iter().find(|s| s.resource == resource && s.policy == policy).unwrap();
-        let at_equal_harm = [COVEY, Policy::Max].map(|p| replay.savings_at_max_violations(p, resource));
-        let [covey, max, oracle] = [COVEY, Policy::Max, Policy::Oracle].map(of);
+        let [covey, rule, oracle] = [COVEY, RULE, Policy::Oracle].map(of);
         println!(
-            "{name:10} {:6} covey {:.3} ({:5.2} % too low) max {:.3} ({:5.2} %); at equal harm {:.3}, max {:.3}; oracle {:.3}",
+            "{name:10} {:6} covey {:.3} ({:5.2} % too low) rule {:.3} ({:5.2} %) oracle {:.3}",
             ["cpu", "memory"][resource],
             covey.savings_ratio,
             100.0 * covey.violation_rate,
-            max.savings_ratio,
-            100.0 * max.violation_rate,
-            at_equal_harm[0],
-            at_equal_harm[1],
+            rule.savings_ratio,
+            100.0 * rule.violation_rate,
             oracle.savings_ratio,
         );
-        Figures { covey, at_equal_harm }
+        Figures { covey, rule }
     })
 }
 
@@ -87,9 +85,8 @@ fn write(path: &Path, rows: &[traces::Row]) {
 /// The bounds for the mean over all kinds of traces.
 struct Goals {
     max_too_low: f64,
-    /// For CPU and memory: how much less covey may save than `max`, after `max` was raised in hindsight for each trace.
-    /// covey keeps its margin even on traces where no forecast is too low.
-    max_gap: [f64; 2],
+    /// For CPU and memory: the share of the limits that covey must save.
+    min_saved: [f64; 2],
 }
 
 fn judge_all_kinds(period: &str, size: fn(&str) -> Size, goals: &Goals) {
@@ -106,26 +103,30 @@ fn judge_all_kinds(period: &str, size: fn(&str) -> Size, goals: &Goals) {
         };
         let saved = mean(&|f| f.covey.savings_ratio);
         let too_low = mean(&|f| f.covey.violation_rate);
-        let [covey, max] = [0, 1].map(|policy| mean(&|f| f.at_equal_harm[policy]));
+        let rule_too_low = mean(&|f| f.rule.violation_rate);
         println!(
-            "together   {:6} covey {saved:.3} ({:5.2} % too low); at equal harm {covey:.3}, max {max:.3}",
+            "together   {:6} covey {saved:.3} ({:5.2} % too low) rule {:.3} ({:5.2} %)",
             ["cpu", "memory"][resource],
-            100.0 * too_low
+            100.0 * too_low,
+            mean(&|f| f.rule.savings_ratio),
+            100.0 * rule_too_low,
         );
-        assert!(too_low <= goals.max_too_low, "{too_low}");
-        let least = max - goals.max_gap[resource];
-        assert!(covey >= least && saved >= least, "{saved}, at equal harm {covey}, max {max}");
+        assert!(
+            too_low <= goals.max_too_low && too_low <= rule_too_low,
+            "{too_low}, the rule {rule_too_low}"
+        );
+        assert!(saved >= goals.min_saved[resource], "{saved}");
     }
 }
 
 #[test]
 fn forecasts_are_rarely_too_low_in_the_first_days_of_a_node() {
-    judge_all_kinds("first-days", Size::first_days, &Goals { max_too_low: 0.015, max_gap: [0.0, 0.01] });
+    judge_all_kinds("first-days", Size::first_days, &Goals { max_too_low: 0.015, min_saved: [0.54, 0.37] });
 }
 
 #[test]
 fn forecasts_are_rarely_too_low_over_ten_days() {
-    judge_all_kinds("ten-days", |_| Size::TEN_DAYS, &Goals { max_too_low: 0.01, max_gap: [0.01, 0.01] });
+    judge_all_kinds("ten-days", |_| Size::TEN_DAYS, &Goals { max_too_low: 0.01, min_saved: [0.57, 0.41] });
 }
 
 #[test]

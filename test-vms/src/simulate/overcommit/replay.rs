@@ -269,23 +269,6 @@ impl Replay<'_> {
             self.predicted.iter().map(of)
         })
     }
-
-    /// What a policy would save if all its predictions were moved towards the limits, by the same share of the distance, until
-    /// it had at most [`MAX_VIOLATION_RATE`] violations. So policies can be compared at equal risk, in hindsight.
-    pub fn savings_at_max_violations(&self, policy: Policy, resource: usize) -> f64 {
-        let Some((_, peaks)) = self.predicted.iter().find(|(of, _)| *of == policy) else { return 0.0 };
-        let way = |(limit, peak, truth): (f64, f64, f64)| {
-            let room = limit - peak;
-            let missing = truth - peak;
-            if missing <= 0.0 || room <= 0.0 { 0.0 } else { (missing / room).min(1.0) }
-        };
-        let way = tolerated(self.figures(peaks, resource).map(way).collect(), resource);
-        let saved = |(limit, peak, _): (f64, f64, f64)| {
-            if limit > 0.0 { (limit - peak.min(limit)) * (1.0 - way) / limit } else { 0.0 }
-        };
-        let samples = self.figures(peaks, resource).count();
-        self.figures(peaks, resource).map(saved).sum::<f64>() / samples.max(1) as f64
-    }
 }
 
 /// Returns the lowest value that at most [`MAX_VIOLATION_RATE`] of `shares` exceed, or 1 if `shares` is

@@ -51,12 +51,12 @@ mod tests {
         let mut trace = Trace::default();
         let row = TraceRow { time_ms: 0, node: "n1", task: "ended", limit: [1000.0; 2], usage: [200.0; 2] };
         trace.push(&row).unwrap();
-        for step in 0..=100 {
+        for step in 0..=400 {
             trace.push(&TraceRow { time_ms: step * 300_000, task: "steady", ..row }).unwrap();
         }
         let tasks = final_reservations(&trace, Settings::for_preset(Preset::Normal, 86_400_000));
         assert_eq!(tasks.len(), 1);
-        // After 100 hold times, a hundredth of the unused 800 is still reserved.
-        assert_eq!(tasks[0].reservation.map(f64::round), [208.0; 2]);
+        // After more than a horizon, the margin is a quarter. After 400 hold times, 2 of the unused 800 are still reserved.
+        assert_eq!(tasks[0].reservation.map(f64::round), [252.0; 2]);
     }
 }
