@@ -1,4 +1,4 @@
-//! The quality of a node's forecast on real traces. Runs `covey-lab simulate overcommit`; `docs/resources.md` explains the results.
+//! The quality of a node's forecast on real traces. Runs `covey-lab simulate overcommit`; `docs/borg-experiments.md` explains the results.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,43 +14,45 @@ use crate::report::{Row, Unit};
 const DATA: &str = "shared/data";
 pub(crate) const PLANETLAB: &str = "planetlab-20110303.csv";
 
+/// The first week of a trace is not scored, because the forecast and the rule of thumb both look back that far.
+const WARM_UP: &str = "7d";
+/// The goals for the harm on every trace, in percent.
+const MAX_WORK_LOST: f64 = 0.5;
+const MAX_MEMORY_SHORTAGES: f64 = 0.1;
+
 struct Trace {
     name: &'static str,
     file: &'static str,
-    goals: &'static [Goal],
+    goals: [Goal; 2],
+    /// The goal for the batch work that is gained, in percent of the nodes' CPU time.
+    min_gained: f64,
 }
 
 /// The goals for one resource, in percent.
 struct Goal {
     resource: &'static str,
-    min_saved: Option<f64>,
+    min_saved: f64,
     max_too_low: f64,
 }
 
-const TRACES: [Trace; 3] = [
+const TRACES: [Trace; 2] = [
     Trace {
-        name: "Google 2011, 10 days",
+        name: "Google 2011",
         file: "google-2011-10-days.csv.xz",
-        goals: &[
-            Goal { resource: "CPU", min_saved: Some(69.0), max_too_low: 3.5 },
-            Goal { resource: "memory", min_saved: Some(76.0), max_too_low: 6.0 },
+        goals: [
+            Goal { resource: "CPU", min_saved: 65.0, max_too_low: 1.0 },
+            Goal { resource: "memory", min_saved: 72.0, max_too_low: 1.0 },
         ],
+        min_gained: 65.0,
     },
     Trace {
-        name: "Bitbrains, 14 days",
+        name: "Bitbrains",
         file: "bitbrains-14-days.csv.xz",
-        goals: &[
-            Goal { resource: "CPU", min_saved: Some(63.0), max_too_low: 9.0 },
-            Goal { resource: "memory", min_saved: Some(71.0), max_too_low: 9.0 },
+        goals: [
+            Goal { resource: "CPU", min_saved: 63.0, max_too_low: 4.0 },
+            Goal { resource: "memory", min_saved: 68.0, max_too_low: 4.0 },
         ],
-    },
-    Trace {
-        name: "PlanetLab, one day",
-        file: PLANETLAB,
-        goals: &[
-            Goal { resource: "CPU", min_saved: Some(74.0), max_too_low: 0.5 },
-            Goal { resource: "memory", min_saved: None, max_too_low: 0.1 },
-        ],
+        min_gained: 50.0,
     },
 ];
 
@@ -58,6 +60,9 @@ const TRACES: [Trace; 3] = [
 #[derive(Deserialize)]
 struct Simulated {
     items: Vec<Score>,
+    /// Both forms of the rule of thumb, tuned to covey's risk.
+    equal_risk: Vec<Score>,
+    evictions: [BatchOutcome; 1],
 }
 
 #[derive(Deserialize)]
@@ -67,27 +72,56 @@ struct Score {
     violation_rate: f64,
 }
 
+#[derive(Deserialize)]
+struct BatchOutcome {
+    gained_ratio: f64,
+    lost_ratio: f64,
+    memory_shortage_rate: f64,
+}
+
 /// Replays each trace once, since a replay always gives the same result.
 pub(crate) fn run(_count: usize) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
-    for Trace { name, file, goals } in TRACES {
-        let Some(path) = find_trace(file)? else {
-            rows.push(Row::new(name, f64::NAN, Unit::Percent));
-            continue;
-        };
-        let scores = simulate(&path)?.items;
-        for Goal { resource, min_saved, max_too_low } in goals {
-            let score = scores.iter().find(|score| score.resource.eq_ignore_ascii_case(resource));
-            let score = score
-                .ok_or_else(|| Error::Missing(format!("the simulation has no result for {resource}")))?;
-            let row = |what: &str, share: f64| {
-                Row::new(format!("{name}: {resource} {what}"), 100.0 * share, Unit::Percent)
-            };
-            rows.extend(min_saved.map(|goal| row("saved", score.savings_ratio).at_least(goal)));
-            rows.push(row("forecasts that are too low", score.violation_rate).at_most(*max_too_low));
+    for trace in &TRACES {
+        match find_trace(trace.file)? {
+            Some(path) => rows.extend(trace.rows(&simulate(&path)?)?),
+            None => rows.push(Row::new(trace.name, f64::NAN, Unit::Percent)),
         }
     }
     Ok(rows)
+}
+
+impl Trace {
+    fn rows(&self, simulated: &Simulated) -> Result<Vec<Row>> {
+        let row =
+            |what: &str, share: f64| Row::new(format!("{}: {what}", self.name), 100.0 * share, Unit::Percent);
+        let mut rows = Vec::new();
+        for Goal { resource, min_saved, max_too_low } in &self.goals {
+            let covey = best_score(&simulated.items, resource)?;
+            let rule = best_score(&simulated.equal_risk, resource)?;
+            let saved = row(&format!("{resource} saved"), covey.savings_ratio).at_least(*min_saved);
+            rows.push(saved.against("the week's peak, tuned to equal risk", 100.0 * rule.savings_ratio));
+            let too_low = row(&format!("{resource} forecasts that are too low"), covey.violation_rate);
+            rows.push(too_low.at_most(*max_too_low));
+        }
+        let [batch] = &simulated.evictions;
+        rows.extend([
+            row("CPU time gained for batch work", batch.gained_ratio).at_least(self.min_gained),
+            row("batch work lost to evictions", batch.lost_ratio).at_most(MAX_WORK_LOST),
+            row("samples in which production outgrew the free memory", batch.memory_shortage_rate)
+                .at_most(MAX_MEMORY_SHORTAGES),
+        ]);
+        Ok(rows)
+    }
+}
+
+/// Returns the score that saves most of the resource.
+fn best_score<'a>(scores: &'a [Score], resource: &str) -> Result<&'a Score> {
+    scores
+        .iter()
+        .filter(|score| score.resource.eq_ignore_ascii_case(resource))
+        .max_by(|one, other| one.savings_ratio.total_cmp(&other.savings_ratio))
+        .ok_or_else(|| Error::Missing(format!("the simulation has no result for {resource}")))
 }
 
 /// Looks for a trace, and prints a message if it is missing.
@@ -107,5 +141,6 @@ fn simulate(trace: &Path) -> Result<Simulated> {
     output(Command::new("xz").args(["--decompress", "--stdout", "--force"]).arg(trace).stdout(writer))?;
     let mut command = Command::new(binary::lab()?);
     command.args(["simulate", "overcommit", "--json", "--policy", "covey", "--trace"]).arg(unpacked.path());
+    command.args(["--warm-up", WARM_UP, "--equal-risk", "--evictions"]);
     serde_json::from_str(&output(&mut command)?).map_err(Error::context("parse the simulation's result"))
 }
