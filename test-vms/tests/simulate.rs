@@ -1,5 +1,6 @@
 //! `covey-lab simulate`. These tests need no root.
 
+mod convert;
 mod experiments;
 mod overcommit;
 mod placement;
