@@ -7,3 +7,4 @@ pub(crate) mod http_load;
 pub(crate) mod oom;
 pub(crate) mod samples;
 pub(crate) mod service;
+pub(crate) mod storage;

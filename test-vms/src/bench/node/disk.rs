@@ -5,15 +5,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use serde_json::{Value, json};
-use test_vms::image::{ImageBuilder, ImageLayout};
 use test_vms::node::Node;
-use test_vms::programs::packages::{base, layer};
 use test_vms::programs::servers::postgres_image;
 use test_vms::{Error, Result};
 
 use crate::measure::samples::Paired;
 use crate::measure::service::running_task;
+use crate::measure::storage::{FIO_SYNCED_WRITES, fio_image, fio_write_statistic, pgbench_rate};
 use crate::peers::output;
 use crate::report::{Row, Unit};
 
@@ -33,8 +31,6 @@ const WRITER_PAIRS: usize = 3;
 /// The major device numbers of file systems without a block device, such as tmpfs, and of loop devices.
 const VIRTUAL_MAJORS: [u64; 2] = [0, 7];
 
-const FIO_SERVICE: &str =
-    "fio --name=db --filename=/data/f --size=256M --rw=write --bs=8k --fdatasync=1 --overwrite=1";
 /// The options that all batch tasks share.
 const FIO_BATCH: &str = "fio --name=hog --directory=/data --size=512M --numjobs=2 --bs=1M --thread";
 const FLUSHING_WRITES: &str = "--rw=write --fsync=256";
@@ -101,7 +97,7 @@ impl Service {
     fn create_data(self, node: &Node) -> Result<()> {
         let script = match self {
             Service::Postgres => "pgbench --initialize --quiet --scale=10".to_owned(),
-            Service::Fio => format!("{FIO_SERVICE} --create_only=1"),
+            Service::Fio => format!("{FIO_SYNCED_WRITES} --create_only=1"),
         };
         self.start(node)?;
         exec(node, self.job(), &script)?;
@@ -114,12 +110,10 @@ impl Service {
             Service::Postgres => {
                 let seconds = skipped + SERVICE_SECONDS;
                 let script = format!("pgbench --no-vacuum --client=4 --progress=1 --time={seconds} 2>&1");
-                let report = exec(node, self.job(), &script)?;
-                pgbench_rate(&report, skipped)
-                    .ok_or_else(|| Error::Missing(format!("pgbench reported no progress: {report}")))
+                pgbench_rate(&exec(node, self.job(), &script)?, skipped)
             }
             Service::Fio => {
-                let script = format!("{FIO_SERVICE} --ramp_time={skipped} --runtime={SERVICE_SECONDS}");
+                let script = format!("{FIO_SYNCED_WRITES} --ramp_time={skipped} --runtime={SERVICE_SECONDS}");
                 fio_writes(node, self.job(), &script, "iops")
             }
         }
@@ -229,11 +223,6 @@ fn require_real_disk(data: &Path) -> Result<()> {
     Ok(())
 }
 
-fn fio_image() -> ImageLayout {
-    let config = json!({"Env": ["PATH=/usr/bin:/bin"]});
-    ImageBuilder::new("fio:3", config).dir(&base()).dir(&layer("fio", |_| {})).finish()
-}
-
 /// A job of the fio image. Its volume has the same contents each time that the job runs.
 fn fio_job(name: &str, band: &str, command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
@@ -256,38 +245,5 @@ fn flush(node: &Node) -> Result<()> {
 /// Runs fio in the task of a job, and returns a field of its statistics of writes.
 fn fio_writes(node: &Node, job: &str, fio: &str, field: &str) -> Result<f64> {
     let text = exec(node, job, &format!("{fio} --time_based --group_reporting --output-format=json"))?;
-    // fio prints its warnings before the document.
-    let document = text.trim_start_matches(|character| character != '{');
-    let report: Value = serde_json::from_str(document).map_err(Error::context("parse the report of fio"))?;
-    report["jobs"][0]["write"][field]
-        .as_f64()
-        .ok_or_else(|| Error::Missing(format!("the report of fio has no `{field}`: {text}")))
-}
-
-/// The mean of the rates that pgbench has printed each second, without the first `skipped` seconds.
-fn pgbench_rate(report: &str, skipped: u32) -> Option<f64> {
-    let rate_of = |line: &str| {
-        let (time, rest) = line.strip_prefix("progress: ")?.split_once(" s, ")?;
-        let (rate, _) = rest.split_once(" tps")?;
-        let is_counted = time.parse::<f64>().ok()?.round() > f64::from(skipped);
-        rate.parse::<f64>().ok().filter(|_| is_counted)
-    };
-    let rates: Vec<f64> = report.lines().filter_map(rate_of).collect();
-    (!rates.is_empty()).then(|| rates.iter().sum::<f64>() / rates.len() as f64)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_first_seconds_of_pgbench_are_not_counted() {
-        let report = "pgbench (15.14)\n\
-                      progress: 1.0 s, 10.0 tps, lat 400.000 ms stddev 1.000, 0 failed\n\
-                      progress: 2.0 s, 100.0 tps, lat 40.000 ms stddev 1.000, 0 failed\n\
-                      progress: 3.0 s, 300.0 tps, lat 13.333 ms stddev 1.000, 0 failed\n\
-                      tps = 136.666667 (without initial connection time)\n";
-        assert_eq!(pgbench_rate(report, 1), Some(200.0));
-        assert_eq!(pgbench_rate(report, 3), None);
-    }
+    fio_write_statistic(&text, field)
 }
