@@ -5,6 +5,7 @@ pub(crate) mod compose;
 pub(crate) mod flood;
 pub(crate) mod kubernetes;
 pub(crate) mod mesh;
+pub(crate) mod mirror;
 pub(crate) mod names;
 pub(crate) mod nomad;
 pub(crate) mod pull;

@@ -124,6 +124,18 @@ const BENCHMARKS: &[Benchmark] = &[
         run: cell::backup::run,
     },
     Benchmark {
+        name: "mirror",
+        about: "fio on a mirrored and on a plain volume, in N rounds",
+        count: 5,
+        run: cell::mirror::fio,
+    },
+    Benchmark {
+        name: "mirror-db",
+        about: "pgbench on a mirrored and on a plain volume, in N rounds",
+        count: 5,
+        run: cell::mirror::pgbench,
+    },
+    Benchmark {
         name: "beside",
         about: "the latency of a service beside batch tasks, in N rounds",
         count: 3,
