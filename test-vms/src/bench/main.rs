@@ -101,7 +101,7 @@ const BENCHMARKS: &[Benchmark] = &[
     },
     Benchmark {
         name: "mesh",
-        about: "the CPU time of a gigabit between nodes, and the start of a private task, in N rounds",
+        about: "the throughput and CPU time of TCP between nodes, and the start of a private task, in N rounds",
         count: 5,
         run: cell::mesh::run,
     },

@@ -13,6 +13,7 @@ pub(crate) enum Unit {
     Seconds,
     Mib,
     MegabytesPerSecond,
+    GigabitsPerSecond,
     Percent,
 }
 
@@ -25,6 +26,7 @@ impl Unit {
             Unit::Seconds => " s",
             Unit::Mib => " MiB",
             Unit::MegabytesPerSecond => " MB/s",
+            Unit::GigabitsPerSecond => " Gbit/s",
             Unit::Percent => " %",
         }
     }

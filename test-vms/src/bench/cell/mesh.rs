@@ -1,5 +1,5 @@
-//! Measures what the cell's network costs: the CPU time of a gigabit between private tasks on two nodes, beside the
-//! plain link and wireguard-go, and the start of a private task beside that of a host task.
+//! Measures what the cell's network costs: the throughput and CPU time of a TCP stream between private tasks on two
+//! nodes, beside the plain link and wireguard-go, and the start of a private task beside that of a host task.
 //!
 //! The CPU time is that of the whole machine, because the kernel handles packets outside of any process.
 
@@ -24,6 +24,7 @@ use crate::measure::samples::{Paired, Samples};
 use crate::peers::{output, unavailable};
 use crate::report::{Row, Unit, millis};
 
+const MIN_SHARE_OF_VETH: f64 = 0.35;
 const MAX_RATIO_TO_VETH: f64 = 10.0;
 const MAX_RATIO_TO_WIREGUARD_GO: f64 = 1.0 / 3.0;
 const MAX_START_RATIO: f64 = 1.25;
@@ -33,6 +34,7 @@ const TRANSFER_SECONDS: &str = "3";
 const TICK_MS: f64 = 10.0;
 const CLIENT_HOST: &str = "h1";
 const SERVER_HOST: &str = "h2";
+const VETH: &str = "a plain veth link";
 const WIREGUARD_PORT: u16 = 51820;
 
 /// One end of a transfer.
@@ -41,6 +43,13 @@ struct End {
     /// A process in the end's network namespace.
     pid: i32,
     address: IpAddr,
+}
+
+/// The results of the transfers over one path.
+#[derive(Default)]
+struct Transfers {
+    gigabits_per_second: Samples,
+    cpu_ms_per_gigabit: Samples,
 }
 
 pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
@@ -58,19 +67,29 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     server_tunnel.add_peer(&cell, &client_tunnel)?;
     let _servers = [serve(server_task)?, serve(server_host)?];
 
-    let mut mesh = Samples::default();
-    let mut veth = Samples::default();
-    let mut wireguard = Samples::default();
+    let mut mesh = Transfers::default();
+    let mut veth = Transfers::default();
+    let mut wireguard = Transfers::default();
     for _ in 0..count {
-        mesh.push(cpu_ms_per_gigabit(client_task, server_task)?);
-        veth.push(cpu_ms_per_gigabit(client_host, server_host)?);
-        wireguard.push(cpu_ms_per_gigabit(client_tunnel.end, server_tunnel.end)?);
+        transfer(client_task, server_task, &mut mesh)?;
+        transfer(client_host, server_host, &mut veth)?;
+        transfer(client_tunnel.end, server_tunnel.end, &mut wireguard)?;
     }
-    let gigabit =
-        || Row::new("CPU time of a gigabit between tasks on two nodes", mesh.median(), Unit::Milliseconds);
+    let throughput = |name: &str, other: &Transfers| {
+        let what = "throughput of one TCP stream between tasks on two nodes";
+        Row::new(what, mesh.gigabits_per_second.median(), Unit::GigabitsPerSecond)
+            .against(name, other.gigabits_per_second.median())
+    };
+    let cpu_time = |name: &str, other: &Transfers| {
+        let what = "CPU time of a gigabit between tasks on two nodes";
+        Row::new(what, mesh.cpu_ms_per_gigabit.median(), Unit::Milliseconds)
+            .against(name, other.cpu_ms_per_gigabit.median())
+    };
     Ok(vec![
-        gigabit().against("a plain veth link", veth.median()).ratio_at_most(MAX_RATIO_TO_VETH),
-        gigabit().against("wireguard-go", wireguard.median()).ratio_at_most(MAX_RATIO_TO_WIREGUARD_GO),
+        throughput(VETH, &veth).ratio_at_least(MIN_SHARE_OF_VETH),
+        throughput("wireguard-go", &wireguard),
+        cpu_time(VETH, &veth).ratio_at_most(MAX_RATIO_TO_VETH),
+        cpu_time("wireguard-go", &wireguard).ratio_at_most(MAX_RATIO_TO_WIREGUARD_GO),
         Row::new("from the command to a running private task", start.covey.median(), Unit::Milliseconds)
             .against("a host task", start.other.median())
             .ratio_at_most(MAX_START_RATIO),
@@ -125,8 +144,8 @@ fn spawn(command: &mut Command) -> Result<KillOnDrop> {
     child.map(KillOnDrop).map_err(Error::context(format!("run {command:?}")))
 }
 
-/// Sends one TCP stream. It is repeated if the server was not listening yet.
-fn cpu_ms_per_gigabit(client: End, server: End) -> Result<f64> {
+/// Sends one TCP stream, and adds its results to `transfers`. It is repeated if the server was not listening yet.
+fn transfer(client: End, server: End, transfers: &mut Transfers) -> Result<()> {
     wait("iperf3 completes a transfer", || {
         let mut iperf = Command::new("iperf3");
         iperf.args(["--json", "--connect-timeout", "5000", "--time", TRANSFER_SECONDS]);
@@ -135,8 +154,12 @@ fn cpu_ms_per_gigabit(client: End, server: End) -> Result<f64> {
         let printed = in_network(client.pid, || output(&mut iperf))?;
         let used = busy_ms()? - before;
         let report: Value = serde_json::from_str(&printed).unwrap_or_default();
-        let bytes = report["end"]["sum_received"]["bytes"].as_f64().filter(|bytes| *bytes > 0.0);
-        bytes.map(|bytes| used / (bytes * 8.0 / 1e9)).ok_or(printed)
+        let received = &report["end"]["sum_received"];
+        let bytes = received["bytes"].as_f64().filter(|bytes| *bytes > 0.0).ok_or(printed)?;
+        let gigabits = bytes * 8.0 / 1e9;
+        transfers.gigabits_per_second.push(gigabits / received["seconds"].as_f64().unwrap_or(f64::NAN));
+        transfers.cpu_ms_per_gigabit.push(used / gigabits);
+        Ok(())
     })
 }
 
