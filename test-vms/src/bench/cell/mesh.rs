@@ -13,6 +13,7 @@ use std::{
 use serde_json::Value;
 use test_vms::{
     Error, Result,
+    debian::PackageSet,
     jobs::{SMALL_LIMITS, server_job},
     process::KillOnDrop,
     programs::domains,
@@ -53,6 +54,9 @@ struct Transfers {
 }
 
 pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
+    let program = wireguard_go().map_err(unavailable("wireguard-go"))?;
+    let version = output(Command::new(&program).arg("--version"))?;
+    let peer = version.lines().next().unwrap_or_default().replace(" v", " ");
     let cell = Cell::up(2)?;
     cell.spread_image()?;
     let start = start_times(&cell, count * STARTS_PER_ROUND)?;
@@ -61,8 +65,10 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let server_task = task_on(&cell, SERVER_HOST)?;
     let client_host = host_end(&cell, CLIENT_HOST)?;
     let server_host = host_end(&cell, SERVER_HOST)?;
-    let client_tunnel = WireGuard::start(&cell, CLIENT_HOST, 1).map_err(unavailable("wireguard-go"))?;
-    let server_tunnel = WireGuard::start(&cell, SERVER_HOST, 2).map_err(unavailable("wireguard-go"))?;
+    let client_tunnel =
+        WireGuard::start(&cell, &program, CLIENT_HOST, 1).map_err(unavailable("wireguard-go"))?;
+    let server_tunnel =
+        WireGuard::start(&cell, &program, SERVER_HOST, 2).map_err(unavailable("wireguard-go"))?;
     client_tunnel.add_peer(&cell, &server_tunnel)?;
     server_tunnel.add_peer(&cell, &client_tunnel)?;
     let _servers = [serve(server_task)?, serve(server_host)?];
@@ -87,9 +93,9 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     };
     Ok(vec![
         throughput(VETH, &veth).ratio_at_least(MIN_SHARE_OF_VETH),
-        throughput("wireguard-go", &wireguard),
+        throughput(&peer, &wireguard),
         cpu_time(VETH, &veth).ratio_at_most(MAX_RATIO_TO_VETH),
-        cpu_time("wireguard-go", &wireguard).ratio_at_most(MAX_RATIO_TO_WIREGUARD_GO),
+        cpu_time(&peer, &wireguard).ratio_at_most(MAX_RATIO_TO_WIREGUARD_GO),
         Row::new("from the command to a running private task", start.covey.median(), Unit::Milliseconds)
             .against("a host task", start.other.median())
             .ratio_at_most(MAX_START_RATIO),
@@ -175,6 +181,13 @@ fn busy_ms() -> Result<f64> {
     }
 }
 
+/// The path of Debian 14's wireguard-go. The one in Debian 12 lacks the TCP and UDP offloads that make it fast.
+fn wireguard_go() -> Result<String> {
+    const PROGRAM: &str = "usr/bin/wireguard-go";
+    let set = PackageSet::of_suite("wireguard-go-1", &[(PROGRAM, "--version")], "forky", &["wireguard-go"])?;
+    Ok(set.root.join(PROGRAM).display().to_string())
+}
+
 /// wireguard-go on one host, with its default MTU.
 struct WireGuard {
     host: &'static str,
@@ -184,8 +197,8 @@ struct WireGuard {
 }
 
 impl WireGuard {
-    fn start(cell: &Cell, host: &'static str, number: u8) -> Result<WireGuard> {
-        let process = spawn(cell.exec_unlimited(host, "wireguard-go")?.args(["--foreground", "wg0"]))?;
+    fn start(cell: &Cell, program: &str, host: &'static str, number: u8) -> Result<WireGuard> {
+        let process = spawn(cell.exec_unlimited(host, program)?.args(["--foreground", "wg0"]))?;
         let configure = format!("wg genkey | wg set wg0 listen-port {WIREGUARD_PORT} private-key /dev/stdin");
         wait("wireguard-go accepts its key", || shell(cell, host, &configure).map_err(String::from))?;
         let address = IpAddr::from(Ipv4Addr::new(198, 51, 100, number));
