@@ -8,6 +8,7 @@ pub(crate) mod mesh;
 pub(crate) mod mirror;
 pub(crate) mod names;
 pub(crate) mod nomad;
+pub(crate) mod proxy;
 pub(crate) mod pull;
 pub(crate) mod reclaimed;
 pub(crate) mod scale;

@@ -106,6 +106,12 @@ const BENCHMARKS: &[Benchmark] = &[
         run: cell::mesh::run,
     },
     Benchmark {
+        name: "proxy",
+        about: "the CPU time of a request through a domain, beside a bare Caddy, in N rounds",
+        count: 5,
+        run: cell::proxy::run,
+    },
+    Benchmark {
         name: "flood",
         about: "a service while batch tasks flood the mesh, in N rounds",
         count: 3,

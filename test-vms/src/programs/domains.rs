@@ -28,16 +28,23 @@ const FILE_CAPABILITY: &str = "0x0100000200040000000000000000000000000000";
 pub const ACME_HOST: &str = "h1";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Builds an image with Caddy from trixie-backports, named like the official image. Debian 12's Caddy is too
-/// old.
+/// The path of Caddy from trixie-backports. Debian 12's Caddy is too old.
+///
+/// # Errors
+/// Fails if the package is not available.
+pub fn caddy_program() -> Result<PathBuf> {
+    let set = PackageSet::of_suite("caddy-1", &[("caddy", "version")], "trixie-backports", &["caddy"])?;
+    Ok(set.root.join("usr/bin/caddy"))
+}
+
+/// Builds an image with [`caddy_program`], named like the official image.
 ///
 /// # Errors
 /// Fails if the package is not available.
 pub fn caddy_image() -> Result<ImageLayout> {
-    let set = PackageSet::of_suite("caddy-1", &[("caddy", "version")], "trixie-backports", &["caddy"])?;
     let root = tempfile::tempdir().map_err(failed)?;
     let copy = r#"cd "$1"; chmod 755 .; install -D "$0" usr/bin/caddy; cp -L --parents $(ldd "$0" | grep -o '/[^ ]*') ."#;
-    output_of(Command::new("sh").args(["-ec", copy]).arg(set.root.join("usr/bin/caddy")).arg(root.path()))?;
+    output_of(Command::new("sh").args(["-ec", copy]).arg(caddy_program()?).arg(root.path()))?;
     let mut setfattr = Command::new("setfattr");
     output_of(
         setfattr
