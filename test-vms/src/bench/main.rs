@@ -70,6 +70,12 @@ const BENCHMARKS: &[Benchmark] = &[
         run: cell::nomad::five_hosts,
     },
     Benchmark {
+        name: "nomad-idle",
+        about: "memory and CPU of five hosts without tasks for N seconds, beside Nomad",
+        count: 10,
+        run: cell::nomad::idle,
+    },
+    Benchmark {
         name: "nomad-faults",
         about: "N losses of a node and of the leader, beside Nomad",
         count: 3,

@@ -41,6 +41,8 @@ struct Work {
     /// How often the quick measurements are repeated.
     rounds: usize,
     idle_time: Duration,
+    /// Whether the system is also measured without tasks. For five hosts, [`idle`] does that.
+    includes_empty: bool,
 }
 
 impl Work {
@@ -51,6 +53,7 @@ impl Work {
             service_tasks: count.min(SERVICE_TASKS),
             rounds: (count / 10).clamp(1, 5),
             idle_time: Duration::from_secs((count as u64 / 5).clamp(2, 20)),
+            includes_empty: hosts == 1,
         }
     }
 
@@ -106,6 +109,29 @@ pub(crate) fn five_hosts(count: usize) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
+/// Compares five hosts without tasks for a number of seconds.
+pub(crate) fn idle(seconds: usize) -> Result<Vec<Row>> {
+    let peer = Nomad::installed()?;
+    let measure_empty = |system: &dyn System| {
+        warm_up(system, HOSTS)?;
+        measure_overhead(system, Duration::from_secs(seconds as u64))
+    };
+    let ours = measure_empty(&Covey::up(HOSTS)?)?;
+    let theirs = measure_empty(&Nomad::up(HOSTS, Heartbeat::Default)?)?;
+    Ok(overhead_rows("without tasks", &ours, &peer, &theirs).into())
+}
+
+fn overhead_rows(load: &str, ours: &Overhead, peer: &str, theirs: &Overhead) -> [Row; 2] {
+    [
+        Row::new(format!("memory of the system {load}"), ours.mib, Unit::Mib)
+            .against(peer, theirs.mib)
+            .ratio_at_most(MAX_RATIO),
+        Row::new(format!("idle CPU of the system {load}"), ours.cpu_percent, Unit::Percent)
+            .against(peer, theirs.cpu_percent)
+            .ratio_at_most(MAX_RATIO),
+    ]
+}
+
 fn compare(work: &Work) -> Result<Vec<Row>> {
     let peer = Nomad::installed()?;
     let mut ours = Results::NOT_MEASURED;
@@ -121,29 +147,31 @@ fn compare(work: &Work) -> Result<Vec<Row>> {
     if work.service_cpu_milli() < MIN_UNLIMITED_CPU_MILLI {
         many = many.note("A CPU request this small is also a limit in covey, but not in Nomad.");
     }
-    Ok(vec![
+    let mut rows = vec![
         row("from submission to one running task", Unit::Seconds, |of| of.one_seconds)
             .note("covey's times include the start of its command. Nomad is called through its API, without TLS or ACLs."),
         many,
         row(&format!("from submission to {} finished batch tasks", number(work.batch_tasks as f64)), Unit::Seconds, |of| of.batch_seconds),
-        row("memory of the system without tasks", Unit::Mib, |of| of.empty.mib),
-        row(&format!("memory of the system with {tasks} tasks"), Unit::Mib, |of| of.loaded.mib),
-        row("idle CPU of the system without tasks", Unit::Percent, |of| of.empty.cpu_percent),
-        row(&format!("idle CPU of the system with {tasks} tasks"), Unit::Percent, |of| of.loaded.cpu_percent),
+    ];
+    if work.includes_empty {
+        rows.extend(overhead_rows("without tasks", &ours.empty, &peer, &theirs.empty));
+    }
+    rows.extend(overhead_rows(&format!("with {tasks} tasks"), &ours.loaded, &peer, &theirs.loaded));
+    rows.push(
         Row::new("requests lost in an update", ours.lost_requests, Unit::Count)
             .at_most(0.0)
             .against(&peer, theirs.lost_requests)
             .note("covey routes a published port to private addresses. Nomad does not route, so its client looks up the healthy tasks."),
-    ])
+    );
+    Ok(rows)
 }
 
 fn measure(system: &dyn System, work: &Work, results: &mut Results) -> Result<()> {
     let observe = |name: &str, kind: Kind, tasks: usize| Observer::new(system.lab(), "h1", name, kind, tasks);
-    // The first task of a host unpacks the image and fills the page cache.
-    let first = observe("first", Kind::Service, work.hosts as usize)?;
-    time_job(system, &first)?;
-    system.remove(&first.job)?;
-    results.empty = measure_overhead(system, work.idle_time / 2)?;
+    warm_up(system, work.hosts)?;
+    if work.includes_empty {
+        results.empty = measure_overhead(system, work.idle_time / 2)?;
+    }
 
     let mut one_times = Samples::default();
     for round in 0..work.rounds {
@@ -165,6 +193,13 @@ fn measure(system: &dyn System, work: &Work, results: &mut Results) -> Result<()
     batch.job.cpu_milli = BATCH_CPU_MILLI;
     results.batch_seconds = time_job(system, &batch)?;
     Ok(())
+}
+
+/// Runs and removes a task on each host, because the first one unpacks the image and fills the page cache.
+fn warm_up(system: &dyn System, hosts: u32) -> Result<()> {
+    let first = Observer::new(system.lab(), "h1", "first", Kind::Service, hosts as usize)?;
+    time_job(system, &first)?;
+    system.remove(&first.job)
 }
 
 /// The seconds from the submission until all tasks of a service run, or a batch job has succeeded.
