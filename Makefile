@@ -60,7 +60,7 @@ help:
 	  'make chart                      draw docs/peers.svg from the tables in docs/performance.md' \
 	  'make picture, plot, recording   make the README'\''s picture and plot, and the recording in the book'
 
-BENCHES := submit idle logs history render nomad-1 nomad-5 nomad-idle nomad-faults kubernetes compose sizing names mesh proxy flood pull backup mirror mirror-db beside disk hog reclaimed forecast scaling placement packing submissions scale
+BENCHES := submit idle logs history render nomad-1 nomad-5 nomad-idle nomad-faults nomad-faults-default kubernetes compose sizing names mesh proxy flood pull backup mirror mirror-db beside disk hog reclaimed forecast scaling placement packing submissions scale
 
 # agent/web/build.rs embeds $(PAGE)/dist. Files there keep their times if they are unchanged, so a stamp records the last build.
 PAGE        := agent/web/page

@@ -77,9 +77,15 @@ const BENCHMARKS: &[Benchmark] = &[
     },
     Benchmark {
         name: "nomad-faults",
-        about: "N losses of a node and of the leader, beside Nomad",
-        count: 3,
+        about: "N losses of a node and of the leader, beside Nomad with a short heartbeat",
+        count: 5,
         run: cell::nomad::faults::run,
+    },
+    Benchmark {
+        name: "nomad-faults-default",
+        about: "N losses of a node, beside Nomad with its default heartbeat",
+        count: 5,
+        run: cell::nomad::faults::with_default_heartbeat,
     },
     Benchmark {
         name: "kubernetes",

@@ -32,6 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Nomad {
     name: String,
     lab: Lab,
+    heartbeat: Heartbeat,
     agents: Vec<KillOnDrop>,
 }
 
@@ -51,34 +52,35 @@ impl Nomad {
         let name = Self::installed()?;
         let config = LabConfig::new(&format!("{LAB_PREFIX}-{}", std::process::id()), hosts, binary::covey()?);
         let lab = Lab::create(&LabConfig { limits: HOST_LIMITS, ..config })?;
-        let mut nomad = Self { name, lab, agents: Vec::new() };
-        let hosts = nomad.lab.hosts()?;
-        let servers = hosts.iter().take(SERVERS).map(|host| nomad.ip(host)).collect::<Result<Vec<_>>>()?;
-        for host in &hosts {
-            let agent = nomad.start_agent(host, &servers, heartbeat)?;
-            nomad.agents.push(agent);
+        let mut nomad = Self { name, lab, heartbeat, agents: Vec::new() };
+        for host in nomad.lab.hosts()? {
+            nomad.start_agent(&host)?;
         }
+        nomad.wait_ready()?;
+        Ok(nomad)
+    }
+
+    fn wait_ready(&self) -> Result<()> {
+        let hosts = self.lab.hosts()?.len();
         let is_ready =
             |node: &&Value| node["Status"] == "ready" && node["Drivers"]["exec"]["Healthy"] == true;
-        nomad
-            .wait_for("all clients are ready", "nodes", |nodes| {
-                list(nodes).filter(is_ready).count() == hosts.len()
-            })
-            .map_err(|why| Error::Missing(format!("{why}\n{}", nomad.log_tail())))?;
-        Ok(nomad)
+        self.wait_for("all clients are ready", "nodes", |nodes| list(nodes).filter(is_ready).count() == hosts)
+            .map_err(|why| Error::Missing(format!("{why}\n{}", self.log_tail())))
     }
 
     fn ip(&self, host: &str) -> Result<IpAddr> {
         Ok(address(&self.lab, host, 0)?.ip())
     }
 
-    fn start_agent(&self, host: &str, servers: &[IpAddr], heartbeat: Heartbeat) -> Result<KillOnDrop> {
+    fn start_agent(&mut self, host: &str) -> Result<()> {
+        let hosts = self.lab.hosts()?;
+        let servers = hosts.iter().take(SERVERS).map(|host| self.ip(host)).collect::<Result<Vec<_>>>()?;
         let dir = self.lab.dir(host);
         let disk = dir.join("data");
         // Nomad links the files into each task's directory if both are on one disk, and copies them otherwise.
         write_root(Path::new(&format!("/proc/{}/root{}/root", self.lab.holder_pid(host)?, disk.display())))?;
         let config = dir.join("nomad.json");
-        let text = documents::agent(self.ip(host)?, servers, &disk, heartbeat).to_string();
+        let text = documents::agent(self.ip(host)?, &servers, &disk, self.heartbeat).to_string();
         fs::write(&config, text).map_err(Error::file("write", &config))?;
         let log = dir.join("nomad.log");
         let open_log =
@@ -88,7 +90,8 @@ impl Nomad {
         agent.args(["--cgroup", "--mount", "sh", "-c", include_str!("nomad/own-cgroups.sh"), "sh"]);
         agent.arg(program()).args(["agent", "-config"]).arg(&config);
         agent.stdin(Stdio::null()).stdout(open_log()?).stderr(open_log()?);
-        agent.spawn().map(KillOnDrop).map_err(Error::context("start Nomad"))
+        self.agents.push(KillOnDrop(agent.spawn().map_err(Error::context("start Nomad"))?));
+        Ok(())
     }
 
     /// With cgroup v2, Nomad needs two controllers that the hosts of a lab lack.
@@ -199,6 +202,15 @@ impl System for Nomad {
         self.wait_for_counts(&what, job, |tasks| tasks["Running"] == 0 && tasks["Starting"] == 0)?;
         // Otherwise the clients would delete the tasks' directories during the next measurement.
         self.call("h1", "PUT /v1/system/gc", "").map(drop)
+    }
+
+    fn revive(&mut self, host: &str) -> Result<()> {
+        self.lab.power_on(host, None)?;
+        self.start_agent(host)?;
+        self.wait_ready()?;
+        self.wait_for("all servers vote", "operator/raft/configuration", |raft| {
+            list(&raft["Servers"]).filter(|server| server["Voter"] == true).count() == SERVERS
+        })
     }
 }
 

@@ -36,6 +36,8 @@ pub(crate) trait System: Sync {
     fn endpoints(&self, job: &Job) -> Result<Vec<SocketAddr>>;
     /// Removes a job, and waits until its tasks have ended.
     fn remove(&self, job: &Job) -> Result<()>;
+    /// Boots a host that has lost its power, and waits until the system could survive the next loss.
+    fn revive(&mut self, host: &str) -> Result<()>;
 }
 
 /// What the tasks of a job do.

@@ -21,7 +21,7 @@ const PUBLISHED_PORT: u16 = 8080;
 
 /// A cell that has the tasks' image.
 pub(super) struct Covey {
-    pub(super) cell: Cell,
+    cell: Cell,
     /// Numbers the job files, because submissions may overlap.
     submissions: AtomicUsize,
 }
@@ -67,6 +67,11 @@ impl System for Covey {
     fn remove(&self, job: &Job) -> Result<()> {
         self.cell.stop("h1", &job.name)?;
         self.cell.covey("h1", &["rm", "--force", &job.name]).map(drop)
+    }
+
+    fn revive(&mut self, host: &str) -> Result<()> {
+        self.cell.boot(host, None)?;
+        self.cell.wait_whole()
     }
 }
 

@@ -54,72 +54,95 @@ struct Aftermath {
     jobs: Vec<Job>,
 }
 
+/// Compares `count` losses of a node and of the leader with a Nomad that is tuned to notice them quickly.
 pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
-    let peer = Nomad::installed()?;
-    let covey = Covey::up(HOSTS)?;
-    let ours = covey_times(&covey, COMPARED_TASKS, 1)?;
-    let larger = covey_times(&covey, GOAL_TASKS, count)?;
+    let peer = format!("{}, heartbeat {SHORTEST_HEARTBEAT}", Nomad::installed()?);
+    let victims = [Victim::Node, Victim::Leader].repeat(count);
+    let mut covey = Covey::up(HOSTS)?;
+    let mut ours = Times::default();
+    lose_in_turn(&mut covey, &victims, COMPARED_TASKS, &mut ours)?;
+    let mut larger = Times::default();
+    lose_in_turn(&mut covey, &victims, GOAL_TASKS, &mut larger)?;
     drop(covey);
+    let theirs = nomad_times(Heartbeat::Shortest, &victims);
 
-    let measure_nomad = |heartbeat: Heartbeat, victim: Victim, times: &mut Times| {
-        attempt(&peer, || lose(&Nomad::up(HOSTS, heartbeat)?, victim, COMPARED_TASKS, times).map(drop));
-    };
-    let mut default = Times::default();
-    measure_nomad(Heartbeat::Default, Victim::Node, &mut default);
-    let mut shortest = Times::default();
-    measure_nomad(Heartbeat::Shortest, Victim::Node, &mut shortest);
-    measure_nomad(Heartbeat::Shortest, Victim::Leader, &mut shortest);
-
-    let row = |what: &str, ours: &Samples, peer: &str, theirs: &Samples| {
-        Row::new(what, ours.median(), Unit::Seconds)
-            .against(peer, theirs.median())
-            .ratio_at_most(1.0)
-            .note("Each system is measured once, and Nomad's timers are random. Nomad has three servers, and covey has five voters.")
-    };
-    let tuned = format!("{peer}, heartbeat {SHORTEST_HEARTBEAT}");
-    let mut rows = vec![
-        row(NODE_MOVED, &ours.node_moved, &peer, &default.node_moved),
-        row(NODE_MOVED, &ours.node_moved, &tuned, &shortest.node_moved),
-        row(LEADER_MOVED, &ours.leader_moved, &tuned, &shortest.leader_moved),
-        row(ACCEPTED, &ours.accepted, &tuned, &shortest.accepted),
-    ];
-    rows.extend(goal_rows(NODE_MOVED, &larger.node_moved, MAX_MEDIAN_SECONDS, MAX_WORST_SECONDS));
-    rows.extend(goal_rows(
-        LEADER_MOVED,
-        &larger.leader_moved,
-        MAX_MEDIAN_SECONDS + MAX_ELECTION_SECONDS,
-        MAX_WORST_SECONDS + MAX_ELECTION_SECONDS,
-    ));
-    rows.extend(goal_rows(
-        ACCEPTED,
-        &larger.accepted,
-        MAX_MEDIAN_ACCEPTED_SECONDS,
-        MAX_WORST_ACCEPTED_SECONDS,
-    ));
-    Ok(rows)
+    let worst = ours.node_moved.max().max(larger.node_moved.max());
+    Ok(vec![
+        compared_row(NODE_MOVED, &ours.node_moved, &peer, &theirs.node_moved),
+        compared_row(LEADER_MOVED, &ours.leader_moved, &peer, &theirs.leader_moved),
+        compared_row(ACCEPTED, &ours.accepted, &peer, &theirs.accepted),
+        Row::new(
+            format!("a dead node's tasks are replaced within {MAX_WORST_SECONDS} s, worst"),
+            worst,
+            Unit::Seconds,
+        )
+        .at_most(MAX_WORST_SECONDS)
+        .note(format!(
+            "The worst of {} losses, with {COMPARED_TASKS} or {GOAL_TASKS} tasks in the cell.",
+            2 * count
+        )),
+        median_row(NODE_MOVED, &larger.node_moved).at_most(MAX_MEDIAN_SECONDS),
+        median_row(LEADER_MOVED, &larger.leader_moved).at_most(MAX_MEDIAN_SECONDS + MAX_ELECTION_SECONDS),
+        worst_row(LEADER_MOVED, &larger.leader_moved).at_most(MAX_WORST_SECONDS + MAX_ELECTION_SECONDS),
+        median_row(ACCEPTED, &larger.accepted).at_most(MAX_MEDIAN_ACCEPTED_SECONDS),
+        worst_row(ACCEPTED, &larger.accepted).at_most(MAX_WORST_ACCEPTED_SECONDS),
+    ])
 }
 
-fn goal_rows(what: &str, times: &Samples, max_median: f64, max_worst: f64) -> [Row; 2] {
-    let what = format!("{what}, in a cell with {GOAL_TASKS} tasks");
-    [
-        Row::new(&what, times.median(), Unit::Seconds).at_most(max_median),
-        Row::new(format!("{what}, worst"), times.max(), Unit::Seconds).at_most(max_worst),
-    ]
+/// Compares `count` losses of a node with a Nomad that has its default heartbeat.
+pub(crate) fn with_default_heartbeat(count: usize) -> Result<Vec<Row>> {
+    let peer = Nomad::installed()?;
+    let victims = vec![Victim::Node; count];
+    let mut ours = Times::default();
+    lose_in_turn(&mut Covey::up(HOSTS)?, &victims, COMPARED_TASKS, &mut ours)?;
+    let theirs = nomad_times(Heartbeat::Default, &victims);
+    Ok(vec![compared_row(NODE_MOVED, &ours.node_moved, &peer, &theirs.node_moved)])
 }
 
-fn covey_times(covey: &Covey, tasks: usize, rounds: usize) -> Result<Times> {
+/// All losses happen in one cluster, because Nomad needs half a minute to form one.
+fn nomad_times(heartbeat: Heartbeat, victims: &[Victim]) -> Times {
     let mut times = Times::default();
-    for victim in [Victim::Node, Victim::Leader].repeat(rounds) {
-        let aftermath = lose(covey, victim, tasks, &mut times)?;
-        covey.cell.boot(&aftermath.lost_host, None)?;
-        covey.cell.wait_whole()?;
-        aftermath.jobs.iter().try_for_each(|job| covey.remove(job))?;
-    }
-    Ok(times)
+    attempt("Nomad", || lose_in_turn(&mut Nomad::up(HOSTS, heartbeat)?, victims, COMPARED_TASKS, &mut times));
+    times
 }
 
-/// Starts a service, powers a host off, and adds the times of the recovery to `times`.
-fn lose(system: &dyn System, victim: Victim, tasks: usize, times: &mut Times) -> Result<Aftermath> {
+fn compared_row(what: &str, ours: &Samples, peer: &str, theirs: &Samples) -> Row {
+    let spread = |times: &Samples| format!("the worst of {} losses took {:.2} s", times.count(), times.max());
+    let note = format!(
+        "The cell has {COMPARED_TASKS} tasks. With covey's five voters, {}. With Nomad's three servers, {}.",
+        spread(ours),
+        spread(theirs)
+    );
+    Row::new(what, ours.median(), Unit::Seconds).against(peer, theirs.median()).ratio_at_most(1.0).note(note)
+}
+
+fn median_row(what: &str, times: &Samples) -> Row {
+    Row::new(format!("{what}, in a cell with {GOAL_TASKS} tasks"), times.median(), Unit::Seconds)
+}
+
+fn worst_row(what: &str, times: &Samples) -> Row {
+    Row::new(format!("{what}, in a cell with {GOAL_TASKS} tasks, worst"), times.max(), Unit::Seconds)
+}
+
+/// Powers a host off for each victim, and restores the system after each loss.
+fn lose_in_turn(system: &mut dyn System, victims: &[Victim], tasks: usize, times: &mut Times) -> Result<()> {
+    for (round, victim) in victims.iter().enumerate() {
+        let aftermath = lose(system, *victim, round, tasks, times)?;
+        system.revive(&aftermath.lost_host)?;
+        aftermath.jobs.iter().try_for_each(|job| system.remove(job))?;
+    }
+    Ok(())
+}
+
+/// Starts a service, powers a host off, and adds the times of the recovery to `times`. `round` makes the names
+/// of the jobs unique, because Nomad may remember a removed job.
+fn lose(
+    system: &dyn System,
+    victim: Victim,
+    round: usize,
+    tasks: usize,
+    times: &mut Times,
+) -> Result<Aftermath> {
     let lab = system.lab();
     let leader = system.leader()?;
     // The first hosts are Nomad's servers, and the last ones are only clients.
@@ -129,8 +152,8 @@ fn lose(system: &dyn System, victim: Victim, tasks: usize, times: &mut Times) ->
         Victim::Node if leader == "h5" => "h4".to_owned(),
         Victim::Node => "h5".to_owned(),
     };
-    let service = Observer::new(lab, bystander, "service", Kind::Service, tasks)?;
-    let next = Observer::new(lab, bystander, "next", Kind::Service, 1)?;
+    let service = Observer::new(lab, bystander, &format!("service-{round}"), Kind::Service, tasks)?;
+    let next = Observer::new(lab, bystander, &format!("next-{round}"), Kind::Service, 1)?;
     let doomed = deploy(system, &service, &lost_host)?;
     let doomed_count = doomed.len();
 
