@@ -14,12 +14,13 @@ GROUPS = {
             ("nomad-5", r"from submission to one running task"),
             ("nomad-5", r"from submission to [\d,]+ running tasks"),
             ("nomad-5", r"from submission to [\d,]+ finished batch tasks"),
-            ("nomad-5", r"memory of the system with [\d,]+ tasks"),
             ("nomad-5", r"idle CPU of the system with [\d,]+ tasks"),
-            ("nomad-idle", r"memory of the system without tasks"),
             ("nomad-idle", r"idle CPU of the system without tasks"),
             ("nomad-faults", r"from the loss of a node until its tasks run elsewhere"),
             ("nomad-faults", r"from the loss of the leader to the next accepted job"),
+            # These get a heading of their own, because their peer's name includes Nomad's driver.
+            ("nomad-5", r"memory of the system with [\d,]+ tasks"),
+            ("nomad-idle", r"memory of the system without tasks"),
         ],
     ),
     "Kubernetes": (

@@ -124,8 +124,9 @@ pub(crate) fn idle(seconds: usize) -> Result<Vec<Row>> {
 fn overhead_rows(load: &str, ours: &Overhead, peer: &str, theirs: &Overhead) -> [Row; 2] {
     [
         Row::new(format!("memory of the system {load}"), ours.mib, Unit::Mib)
-            .against(peer, theirs.mib)
-            .ratio_at_most(MAX_RATIO),
+            .against(&format!("{peer}, exec driver"), theirs.mib)
+            .ratio_at_most(MAX_RATIO)
+            .note("Nomad's `exec` driver runs two helper processes beside each task. Its other drivers were not measured."),
         Row::new(format!("idle CPU of the system {load}"), ours.cpu_percent, Unit::Percent)
             .against(peer, theirs.cpu_percent)
             .ratio_at_most(MAX_RATIO),
