@@ -60,13 +60,13 @@ const BENCHMARKS: &[Benchmark] = &[
     Benchmark {
         name: "nomad-1",
         about: "starts, an update, overhead and N batch tasks on one host, beside Nomad",
-        count: 1_000,
+        count: 200,
         run: cell::nomad::one_host,
     },
     Benchmark {
         name: "nomad-5",
         about: "starts, an update, overhead and N batch tasks on five hosts, beside Nomad",
-        count: 1_000,
+        count: 200,
         run: cell::nomad::five_hosts,
     },
     Benchmark {
