@@ -16,7 +16,6 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use clap::builder::PossibleValuesParser;
 use test_vms::{Error, Result};
 
 use crate::report::{Outcome, Row};
@@ -218,15 +217,34 @@ const BENCHMARKS: &[Benchmark] = &[
 /// Runs benchmarks of the covey binary in $COVEY, and prints their results as a Markdown table.
 #[derive(Parser)]
 struct Args {
-    /// The benchmarks to run [default: all]
-    #[arg(value_parser = PossibleValuesParser::new(BENCHMARKS.iter().map(|benchmark| benchmark.name)))]
-    names: Vec<String>,
+    /// The benchmarks to run, in this order, each optionally with its own count [default: all]
+    #[arg(value_name = "NAME[=COUNT]", value_parser = parse_selection)]
+    selected: Vec<Selection>,
     /// Use this count instead of each benchmark's default
     #[arg(long)]
     count: Option<NonZeroUsize>,
     /// Also save the table to this file
     #[arg(long)]
     output: Option<PathBuf>,
+}
+
+/// A benchmark that is to run.
+#[derive(Clone, Copy)]
+struct Selection {
+    benchmark: &'static Benchmark,
+    count: Option<NonZeroUsize>,
+}
+
+fn parse_selection(text: &str) -> Result<Selection> {
+    let (name, count) = match text.split_once('=') {
+        Some((name, count)) => (name, Some(count.parse().map_err(Error::context("parse the count"))?)),
+        None => (text, None),
+    };
+    let Some(benchmark) = BENCHMARKS.iter().find(|benchmark| benchmark.name == name) else {
+        let names: Vec<&str> = BENCHMARKS.iter().map(|benchmark| benchmark.name).collect();
+        return Err(Error::Missing(format!("there is no such benchmark; choose from {}", names.join(", "))));
+    };
+    Ok(Selection { benchmark, count })
 }
 
 fn main() -> ExitCode {
@@ -254,11 +272,12 @@ fn main() -> ExitCode {
 fn run_selected(args: &Args) -> Result<ExitCode> {
     let begun = Instant::now();
     let mut outcomes = Vec::new();
-    for benchmark in BENCHMARKS {
-        if !args.names.is_empty() && !args.names.iter().any(|name| name == benchmark.name) {
-            continue;
-        }
-        outcomes.push(measure(benchmark, args.count.map_or(benchmark.count, NonZeroUsize::get)));
+    let mut selected = args.selected.clone();
+    if selected.is_empty() {
+        selected.extend(BENCHMARKS.iter().map(|benchmark| Selection { benchmark, count: None }));
+    }
+    for Selection { benchmark, count } in selected {
+        outcomes.push(measure(benchmark, count.or(args.count).map_or(benchmark.count, NonZeroUsize::get)));
         // The table is saved after each benchmark, so that an interrupted run keeps its results.
         if let Some(path) = &args.output {
             fs::write(path, report::table(&outcomes)).map_err(Error::file("write", path))?;
