@@ -280,10 +280,10 @@ fn run_selected(args: &Args) -> Result<ExitCode> {
         outcomes.push(measure(benchmark, count.or(args.count).map_or(benchmark.count, NonZeroUsize::get)));
         // The table is saved after each benchmark, so that an interrupted run keeps its results.
         if let Some(path) = &args.output {
-            fs::write(path, report::table(&outcomes)).map_err(Error::file("write", path))?;
+            fs::write(path, report::document(&outcomes)).map_err(Error::file("write", path))?;
         }
     }
-    println!("\n{}", report::table(&outcomes));
+    println!("\n{}", report::document(&outcomes));
     println!("The run took {:.1} minutes.", begun.elapsed().as_secs_f64() / 60.0);
     let failed: Vec<&str> =
         outcomes.iter().filter(|outcome| !outcome.is_success()).map(|outcome| outcome.benchmark).collect();

@@ -1,5 +1,6 @@
 //! The results of benchmarks, and the Markdown table that `docs/performance.md` shows.
 
+use std::array;
 use std::fmt;
 use std::time::Duration;
 
@@ -59,11 +60,13 @@ pub(crate) struct Row {
     comparison: Option<Comparison>,
     goal: Option<Goal>,
     note: Option<String>,
+    /// The row's short name in the summary, if it appears there.
+    headline: Option<&'static str>,
 }
 
 impl Row {
     pub(crate) fn new(what: impl Into<String>, value: f64, unit: Unit) -> Self {
-        Self { what: what.into(), value, unit, comparison: None, goal: None, note: None }
+        Self { what: what.into(), value, unit, comparison: None, goal: None, note: None, headline: None }
     }
 
     /// A row that counts something that must not happen.
@@ -97,6 +100,11 @@ impl Row {
     /// Says beside the number where the comparison is not like for like.
     pub(crate) fn note(self, text: impl Into<String>) -> Self {
         Self { note: Some(text.into()), ..self }
+    }
+
+    /// Repeats the row in the summary. With a name of at most 28 characters, the summary fits in 100 columns.
+    pub(crate) fn headline(self, name: &'static str) -> Self {
+        Self { headline: Some(name), ..self }
     }
 
     fn ratio(&self) -> Option<f64> {
@@ -146,6 +154,12 @@ impl Row {
             met.unwrap_or_default().to_owned(),
         ]
     }
+
+    /// The cells of the row in the summary, if it appears there.
+    fn summary_cells(&self) -> Option<[String; 5]> {
+        let [_what, ours, peer, theirs, ratio, _goal, _met] = self.cells();
+        Some([self.headline?.to_owned(), ours, peer, theirs, ratio])
+    }
 }
 
 /// The row as a line of the progress output.
@@ -183,8 +197,42 @@ const NOT_MEASURED: &str = "not measured";
 const HEADER: &str = "| benchmark | what is measured | covey | compared with | its result | ratio | goal | met |\n\
                       |---|---|--:|---|--:|--:|--:|---|\n";
 
-/// The Markdown table of a run.
-pub(crate) fn table(outcomes: &[Outcome]) -> String {
+const SUMMARY_HEADER: [&str; 5] = ["what is measured", "covey", "compared with", "its result", "ratio"];
+
+/// The report of a run in Markdown: the summary, and then all rows.
+pub(crate) fn document(outcomes: &[Outcome]) -> String {
+    match summary(outcomes) {
+        Some(summary) => format!("{summary}\n{}", table(outcomes)),
+        None => table(outcomes),
+    }
+}
+
+/// The table of the rows that have a headline, if there are any. It is aligned, so that it is readable in a terminal.
+fn summary(outcomes: &[Outcome]) -> Option<String> {
+    let rows = outcomes.iter().filter_map(|outcome| outcome.rows.as_ref()).flatten();
+    let mut lines: Vec<[String; 5]> = rows.filter_map(Row::summary_cells).collect();
+    if lines.is_empty() {
+        return None;
+    }
+    lines.insert(0, SUMMARY_HEADER.map(str::to_owned));
+    let widths: [usize; 5] = array::from_fn(|column| {
+        lines.iter().map(|cells| cells[column].chars().count()).max().unwrap_or_default()
+    });
+    let [what, ours, peer, theirs, ratio] = widths;
+    let left = |width: usize| "-".repeat(width);
+    let right = |width: usize| "-".repeat(width - 1) + ":";
+    lines.insert(1, [left(what), right(ours), left(peer), right(theirs), right(ratio)]);
+    let align = |cells: &[String; 5]| {
+        format!(
+            "| {:what$} | {:>ours$} | {:peer$} | {:>theirs$} | {:>ratio$} |\n",
+            cells[0], cells[1], cells[2], cells[3], cells[4]
+        )
+    };
+    Some(lines.iter().map(align).collect())
+}
+
+/// The table of all rows.
+fn table(outcomes: &[Outcome]) -> String {
     let mut text = HEADER.to_owned();
     for Outcome { benchmark, rows } in outcomes {
         let Some(rows) = rows else {
@@ -238,6 +286,22 @@ mod tests {
     fn a_note_stays_in_the_row_of_its_number() {
         let row = Row::new("start", 20.0, Unit::Milliseconds).note("crun has no daemon.");
         assert_eq!(row.cells()[..2], ["start<br>*crun has no daemon.*", "20 ms"]);
+    }
+
+    #[test]
+    fn the_report_opens_with_the_headlines() {
+        let start = || Row::new("start", 20.0, Unit::Microseconds).against("Docker", 200.0);
+        let outcomes =
+            [Outcome { benchmark: "a", rows: Some(vec![start(), start().headline("Start a task")]) }];
+        assert_eq!(
+            document(&outcomes).lines().take(4).collect::<Vec<_>>(),
+            [
+                "| what is measured | covey | compared with | its result | ratio |",
+                "| ---------------- | ----: | ------------- | ---------: | ----: |",
+                "| Start a task     | 20 µs | Docker        |     200 µs | 0.1 × |",
+                "",
+            ]
+        );
     }
 
     #[test]

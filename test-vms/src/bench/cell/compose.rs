@@ -45,7 +45,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     }
     let row = Row::new("from a Compose file to four healthy services", times.covey.median(), Unit::Seconds);
     let peer = format!("Docker Compose {}", upstream_version(&version));
-    Ok(vec![row.against(&peer, times.other.median()).ratio_at_most(1.0)])
+    Ok(vec![row.against(&peer, times.other.median()).ratio_at_most(1.0).headline("Start a Compose file")])
 }
 
 /// Removes a stack, and waits until no node has a task.

@@ -92,7 +92,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
             .against(name, other.cpu_ms_per_gigabit.median())
     };
     Ok(vec![
-        throughput(VETH, &veth).ratio_at_least(MIN_SHARE_OF_VETH),
+        throughput(VETH, &veth).ratio_at_least(MIN_SHARE_OF_VETH).headline("TCP between two nodes"),
         throughput(&peer, &wireguard),
         cpu_time(VETH, &veth).ratio_at_most(MAX_RATIO_TO_VETH),
         cpu_time(&peer, &wireguard).ratio_at_most(MAX_RATIO_TO_WIREGUARD_GO),

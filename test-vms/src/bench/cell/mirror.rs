@@ -56,9 +56,10 @@ pub(crate) fn fio(rounds: usize) -> Result<Vec<Row>> {
     Ok(vec![
         row("synced writes of 8 KiB per second on a mirrored volume", &synced, Unit::Count)
             .ratio_at_least(MIN_FIO_RATIO)
+.headline("Mirror: synced writes/s")
             .note("Both copies share one disk and the machine's cores, and there is no network delay between them."),
         row("streaming writes on a mirrored volume", &streaming, Unit::MegabytesPerSecond)
-            .ratio_at_least(MIN_FIO_RATIO),
+            .ratio_at_least(MIN_FIO_RATIO).headline("Mirror: streaming writes"),
     ])
 }
 
@@ -71,7 +72,11 @@ pub(crate) fn pgbench(rounds: usize) -> Result<Vec<Row>> {
         pgbench_rate(&twins.exec(job, &script)?, PGBENCH_WARM_UP_SECONDS)
     })?;
     let what = "transactions per second of pgbench with eight clients on a mirrored volume";
-    Ok(vec![row(what, &rates, Unit::Count).ratio_at_least(MIN_PGBENCH_RATIO)])
+    Ok(vec![
+        row(what, &rates, Unit::Count)
+            .ratio_at_least(MIN_PGBENCH_RATIO)
+            .headline("Mirror: pgbench commits/s"),
+    ])
 }
 
 fn row(what: &str, rates: &Paired, unit: Unit) -> Row {

@@ -118,7 +118,8 @@ pub(crate) fn idle(seconds: usize) -> Result<Vec<Row>> {
     };
     let ours = measure_empty(&Covey::up(HOSTS)?)?;
     let theirs = measure_empty(&Nomad::up(HOSTS, Heartbeat::Default)?)?;
-    Ok(overhead_rows("without tasks", &ours, &peer, &theirs).into())
+    let [memory, cpu] = overhead_rows("without tasks", &ours, &peer, &theirs);
+    Ok(vec![memory.headline("Memory of five idle nodes"), cpu.headline("CPU of five idle nodes")])
 }
 
 fn overhead_rows(load: &str, ours: &Overhead, peer: &str, theirs: &Overhead) -> [Row; 2] {
@@ -148,11 +149,19 @@ fn compare(work: &Work) -> Result<Vec<Row>> {
     if work.service_cpu_milli() < MIN_UNLIMITED_CPU_MILLI {
         many = many.note("A CPU request this small is also a limit in covey, but not in Nomad.");
     }
+    let mut one = row("from submission to one running task", Unit::Seconds, |of| of.one_seconds)
+            .note("covey's times include the start of its command. Nomad is called through its API, without TLS or ACLs.");
+    if work.hosts == HOSTS {
+        one = one.headline("Start a task on five nodes");
+    }
     let mut rows = vec![
-        row("from submission to one running task", Unit::Seconds, |of| of.one_seconds)
-            .note("covey's times include the start of its command. Nomad is called through its API, without TLS or ACLs."),
+        one,
         many,
-        row(&format!("from submission to {} finished batch tasks", number(work.batch_tasks as f64)), Unit::Seconds, |of| of.batch_seconds),
+        row(
+            &format!("from submission to {} finished batch tasks", number(work.batch_tasks as f64)),
+            Unit::Seconds,
+            |of| of.batch_seconds,
+        ),
     ];
     if work.includes_empty {
         rows.extend(overhead_rows("without tasks", &ours.empty, &peer, &theirs.empty));

@@ -82,7 +82,7 @@ pub(crate) fn run(rounds: usize) -> Result<Vec<Row>> {
     Ok(vec![
         Row::new("CPU time of an HTTPS request through a domain", times.covey.median(), Unit::Microseconds)
             .against(&format!("a bare Caddy {}", upstream_version(&version)), times.other.median())
-            .ratio_at_most(MAX_RATIO)
+            .ratio_at_most(MAX_RATIO).headline("CPU for an HTTPS request")
             .note("covey's time includes its Caddy, the access log and the DNS responder. The bare Caddy writes no access log."),
     ])
 }

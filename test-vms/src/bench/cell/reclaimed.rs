@@ -100,7 +100,8 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
         |results: &[ClientResult]| results.iter().map(|result| result.p99_ms).collect::<Samples>().median();
     Ok(vec![
         Row::new("share of all work that runs in reclaimed CPU", cpu.reclaimed_percent(), Unit::Percent)
-            .at_least(MIN_RECLAIMED_PERCENT),
+            .at_least(MIN_RECLAIMED_PERCENT)
+            .headline("Work done in reclaimed CPU"),
         Row::new(
             "share of all work that runs in reclaimed memory",
             memory.reclaimed_percent(),

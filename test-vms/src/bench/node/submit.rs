@@ -45,8 +45,10 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     }
     let row =
         || Row::new("from the command to a running container", covey_times.median(), Unit::Milliseconds);
-    let against_crun =
-        row().against(&crun.name, crun_times.median()).ratio_at_most(MAX_COMMAND_RATIO_TO_CRUN);
+    let against_crun = row()
+        .against(&crun.name, crun_times.median())
+        .ratio_at_most(MAX_COMMAND_RATIO_TO_CRUN)
+        .headline("Start a task on one node");
     let Some(docker) = docker else { return Ok(vec![against_crun]) };
     Ok(vec![
         row().against(&docker.name, docker_times.median()).at_most(MAX_MS),

@@ -68,7 +68,8 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
 
     let worst = ours.node_moved.max().max(larger.node_moved.max());
     Ok(vec![
-        compared_row(NODE_MOVED, &ours.node_moved, &peer, &theirs.node_moved),
+        compared_row(NODE_MOVED, &ours.node_moved, &peer, &theirs.node_moved)
+            .headline("Replace a dead node's tasks"),
         compared_row(LEADER_MOVED, &ours.leader_moved, &peer, &theirs.leader_moved),
         compared_row(ACCEPTED, &ours.accepted, &peer, &theirs.accepted),
         Row::new(
