@@ -25,7 +25,7 @@ struct Benchmark {
     name: &'static str,
     /// What the benchmark measures. N stands for the count.
     about: &'static str,
-    /// The default count. All benchmarks together should take about half an hour; `docs/testing.md` lists the slowest.
+    /// The default count. `docs/testing.md` says how long all benchmarks take together.
     count: usize,
     run: fn(usize) -> Result<Vec<Row>>,
 }
