@@ -1,7 +1,7 @@
 //! Measures the CPU time of an HTTPS request through a domain, beside a bare Caddy that forwards to the same task.
 //!
 //! All of covey's processes on the node count: its Caddy, the shim that stores the access log, the agent that reads
-//! the log, and the DNS responder. What they use while the node is idle is subtracted. The task does not count.
+//! the log, and the DNS responder. Their idle usage is not subtracted. The task does not count.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,7 +34,6 @@ const BARE_PORT: u16 = 8443;
 const CONNECTIONS: u32 = 8;
 const REQUESTS_PER_CONNECTION: u32 = 188;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(16);
-const IDLE_TIME: Duration = Duration::from_secs(4);
 
 /// The names of the processes that are not covey's. [`Site::cpu_times`] names the first one.
 const BARE_CADDY: &str = "bare Caddy";
@@ -63,13 +62,12 @@ pub(crate) fn run(rounds: usize) -> Result<Vec<Row>> {
     // The first requests grow the heaps of the proxies.
     site.domain.send_load()?;
     site.bare.send_load()?;
-    let idle = site.idle_usage()?;
 
     let mut times = Paired::default();
     for _ in 0..rounds {
-        let through_domain = site.cost_of_request(&site.domain, &idle)?;
+        let through_domain = site.cost_of_request(&site.domain)?;
         print_split("the domain", &through_domain);
-        let through_bare = site.cost_of_request(&site.bare, &idle)?;
+        let through_bare = site.cost_of_request(&site.bare)?;
         print_split("the bare Caddy", &through_bare);
         // Both halves of the round count, because the agent may read the access log after the last request.
         let sum = |counts: fn(&str) -> bool| -> f64 {
@@ -123,33 +121,13 @@ impl Site {
         Ok(times)
     }
 
-    /// The CPU time that the node's processes use while `work` runs.
-    fn cpu_times_during(&self, work: impl FnOnce() -> Result<()>) -> Result<CpuTimes> {
+    /// Loads a proxy, and returns the CPU time of the node's processes for each request.
+    fn cost_of_request(&self, proxy: &Endpoint) -> Result<CpuTimes> {
         let before = self.cpu_times()?;
-        work()?;
+        proxy.send_load()?;
         let mut times = self.cpu_times()?;
         for (name, micros) in &mut times {
             *micros -= before.get(name).unwrap_or(&0.0);
-        }
-        Ok(times)
-    }
-
-    /// The CPU time of a second without requests.
-    fn idle_usage(&self) -> Result<CpuTimes> {
-        let times = self.cpu_times_during(|| {
-            sleep(IDLE_TIME);
-            Ok(())
-        })?;
-        Ok(times.into_iter().map(|(name, micros)| (name, micros / IDLE_TIME.as_secs_f64())).collect())
-    }
-
-    /// Loads a proxy, and returns the CPU time of one request beyond the `idle` usage.
-    fn cost_of_request(&self, proxy: &Endpoint, idle: &CpuTimes) -> Result<CpuTimes> {
-        let begun = Instant::now();
-        let mut times = self.cpu_times_during(|| proxy.send_load())?;
-        let seconds = begun.elapsed().as_secs_f64();
-        for (name, micros) in &mut times {
-            *micros -= idle.get(name).unwrap_or(&0.0) * seconds;
             *micros /= f64::from(CONNECTIONS * REQUESTS_PER_CONNECTION);
         }
         Ok(times)
