@@ -26,6 +26,9 @@ const PLAIN: &str = "plain";
 const FIO_TASK: &str = "command = ['sleep', '86400']\nsettle = '0s'\n";
 const FIO_STREAMING_WRITES: &str =
     "fio --name=stream --filename=/data/stream --size=256M --rw=write --bs=1M --fdatasync=32";
+/// Marks the file's blocks as unwritten, as they are in a new file of fio. A new file would sometimes get other blocks,
+/// and the first write to a block takes twice as long, because the disks of a lab are sparse files.
+const RESET_STREAM: &str = "fallocate --zero-range --length 256M /data/stream";
 /// Ends the synced writes before they have covered their file.
 const SYNCED_SECONDS: u32 = 2;
 
@@ -48,10 +51,10 @@ pub(crate) fn fio(rounds: usize) -> Result<Vec<Row>> {
         let fio = format!("{FIO_SYNCED_WRITES} --runtime={SYNCED_SECONDS} --output-format=json");
         fio_write_statistic(&twins.exec(job, &fio)?, "iops")
     })?;
+    let stream = format!("{FIO_STREAMING_WRITES} --output-format=json && {RESET_STREAM}");
+    twins.prepare(&stream)?;
     let streaming = twins.compare("streaming writes in MB/s", rounds, |job| {
-        // Each round writes a new file.
-        let script = format!("{FIO_STREAMING_WRITES} --output-format=json && rm /data/stream");
-        Ok(fio_write_statistic(&twins.exec(job, &script)?, "bw_bytes")? / 1e6)
+        Ok(fio_write_statistic(&twins.exec(job, &stream)?, "bw_bytes")? / 1e6)
     })?;
     Ok(vec![
         row("synced writes of 8 KiB per second on a mirrored volume", &synced, Unit::Count)
