@@ -29,6 +29,8 @@ const FIO_STREAMING_WRITES: &str =
 /// Marks the file's blocks as unwritten, as they are in a new file of fio. A new file would sometimes get other blocks,
 /// and the first write to a block takes twice as long, because the disks of a lab are sparse files.
 const RESET_STREAM: &str = "fallocate --zero-range --length 256M /data/stream";
+/// A stream takes less than a second, so its rate varies more than that of the synced writes.
+const STREAMS_PER_ROUND: usize = 2;
 /// Ends the synced writes before they have covered their file.
 const SYNCED_SECONDS: u32 = 2;
 
@@ -53,7 +55,7 @@ pub(crate) fn fio(rounds: usize) -> Result<Vec<Row>> {
     })?;
     let stream = format!("{FIO_STREAMING_WRITES} --output-format=json && {RESET_STREAM}");
     twins.prepare(&stream)?;
-    let streaming = twins.compare("streaming writes in MB/s", rounds, |job| {
+    let streaming = twins.compare("streaming writes in MB/s", rounds * STREAMS_PER_ROUND, |job| {
         Ok(fio_write_statistic(&twins.exec(job, &stream)?, "bw_bytes")? / 1e6)
     })?;
     Ok(vec![
