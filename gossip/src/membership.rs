@@ -11,7 +11,9 @@
 //! - A node that was paused does not blame the others for missed probes.
 //! - Verdicts take the health of both sides into account (`verdict`, `suspicion`).
 //! - Timeouts follow each member's round trip (`distance`).
+//! - Each member probes its successor in a ring, and a calm cell has few random probes (`calm`).
 
+mod calm;
 mod distance;
 mod packet;
 mod seen;
@@ -36,6 +38,7 @@ use rand_chacha::{
 };
 
 use self::{
+    calm::Calm,
     distance::{ProbeTimeout, Probes},
     packet::Packet,
     suspicion::{Check, Suspicions},
@@ -140,6 +143,7 @@ pub struct Membership {
     /// The distances to the live members to which this node has sent something.
     distances: BTreeMap<NodeId, Distance>,
     probes: Probes,
+    calm: Calm,
     /// The identity and incarnation in which this node was last suspected.
     refuted: Option<(Peer, u16)>,
     /// The earliest time for the next round of gossip, or `None` if one is already scheduled.
@@ -171,6 +175,7 @@ impl Membership {
             suspicions: Suspicions::default(),
             distances: BTreeMap::new(),
             probes: Probes::default(),
+            calm: Calm::default(),
             refuted: None,
             gossip_at: Some(now),
             out: Vec::new(),
@@ -261,6 +266,9 @@ impl Membership {
             match first.remove() {
                 Due::Tick => self.tick(now),
                 Due::Probe(probe) => self.probe_timed_out(probe, now),
+                Due::Foca(timer @ Timer::ProbeRandomMember(_)) if self.is_calm(now) => {
+                    self.calm.postponed = Some(timer)
+                }
                 Due::Foca(timer) => self.timer(timer, now),
                 Due::Check { suspect, since } => self.check_round(suspect, since, now),
                 Due::Gossip => {
@@ -272,6 +280,9 @@ impl Membership {
                     }
                 }
             }
+        }
+        if self.calm.postponed.is_some() && !self.is_calm(now) {
+            self.resume_random_probes(now);
         }
         mem::take(&mut self.out)
     }
@@ -377,6 +388,10 @@ impl Membership {
         if !self.active {
             self.announce(now);
         } else {
+            self.probe_successor(now);
+            if self.ticks.is_multiple_of(timing::CALM_PROBE_TICKS) {
+                self.resume_random_probes(now);
+            }
             if self.ticks.is_multiple_of(timing::PARTITION_CHECK_TICKS) {
                 self.announce_to_partition(now);
             }
@@ -425,6 +440,7 @@ impl Membership {
     }
 
     fn event(&mut self, event: OwnedNotification<Peer>, now: Duration) {
+        self.note_change(now);
         match event {
             OwnedNotification::MemberUp(peer) => {
                 if self.alive.insert(peer.id, peer) != Some(peer) {
@@ -659,7 +675,7 @@ impl Membership {
 
     /// Records what a packet from a live member implies for this node and its checks.
     fn note_packet(&mut self, packet: &Packet, now: Duration) {
-        self.probes.note_packet(packet);
+        self.end_answered_probes(packet);
         self.suspicions.note_message(packet.header.src.id, now);
         if let Message::ForwardedAck { origin, .. } = packet.header.message
             && let Some(suspicion) = self.suspicions.open.get_mut(&origin.id)

@@ -50,19 +50,6 @@ impl Probes {
             self.current = Some(FocaProbe { target, number, is_answered: false });
         }
     }
-
-    /// Ends the probes that a packet answers. Other packets do not show that their sender can still receive.
-    pub(super) fn note_packet(&mut self, packet: &Packet) {
-        let member = match packet.header.message {
-            Message::Ack(_) => packet.header.src.id,
-            Message::ForwardedAck { origin, .. } => origin.id,
-            _ => return,
-        };
-        self.background.remove(&member);
-        if let Some(probe) = self.current.as_mut().filter(|probe| probe.target.id == member) {
-            probe.is_answered = true;
-        }
-    }
 }
 
 impl Membership {
@@ -71,6 +58,28 @@ impl Membership {
         if self.alive.contains_key(&member) {
             self.distances.insert(member, distance);
         }
+    }
+
+    /// Ends the probes that a packet answers. Other packets do not show that their sender can still receive.
+    pub(super) fn end_answered_probes(&mut self, packet: &Packet) {
+        let member = match packet.header.message {
+            Message::Ack(_) => packet.header.src.id,
+            Message::ForwardedAck { origin, .. } => origin.id,
+            _ => return,
+        };
+        if self.probes.background.remove(&member).is_some() {
+            // The timeout would only wake this node.
+            self.due.retain(|_, due| !matches!(due, Due::Probe(probe) if probe.target.id == member));
+        }
+        if let Some(probe) = self.probes.current.as_mut().filter(|probe| probe.target.id == member) {
+            probe.is_answered = true;
+        }
+    }
+
+    /// Whether a member is known to be far, or to depend on the mesh.
+    pub(super) fn has_far_member(&self) -> bool {
+        let is_far = |round_trip: Duration| round_trip > timing::NEAR_ROUND_TRIP;
+        self.distances.values().any(|it| it.may_reroute || it.round_trip.is_some_and(is_far))
     }
 
     /// Returns the round trip to a far member, and zero for a near one. A member that has not been measured may
@@ -91,6 +100,10 @@ impl Membership {
     /// Takes over foca's probe if its target is far. Called when the timeout for a near member has passed.
     pub(super) fn take_over_far_probe(&mut self, now: Duration) {
         let Some(FocaProbe { target, number, is_answered }) = self.probes.current.take() else { return };
+        if !is_answered {
+            // foca suspects the target only when it begins the next probe, which therefore must not be held back.
+            self.calm.stay_alert(now + timing::PROBE_INTERVAL);
+        }
         if self.alive.get(&target.id) != Some(&target) {
             return;
         }
@@ -120,8 +133,13 @@ impl Membership {
         let next = near().find(|id| Some(*id) > self.probes.last_near).or_else(|| near().next());
         let Some(target) = next.and_then(|id| self.alive.get(&id)).copied() else { return };
         self.probes.last_near = Some(target.id);
+        self.probe_in_background(target, now);
+    }
+
+    /// Begins a probe of which foca knows nothing.
+    pub(super) fn probe_in_background(&mut self, target: Peer, now: Duration) {
         self.send_probe(target, Message::Ping(0));
-        self.await_response(target, timing::PROBE_TIMEOUT, now);
+        self.await_response(target, timing::PROBE_TIMEOUT + self.delay(target.id), now);
     }
 
     fn await_response(&mut self, target: Peer, timeout: Duration, now: Duration) {

@@ -71,6 +71,11 @@ impl Suspicions {
         }
     }
 
+    /// Whether any member, including this node, is suspected or has recently been slow.
+    pub(super) fn has_any(&self, now: Duration) -> bool {
+        !self.open.is_empty() || self.slow_until.values().any(|until| *until > now)
+    }
+
     pub(super) fn checks(&self) -> usize {
         self.open.values().filter(|one| one.check.is_some()).count()
     }

@@ -1,11 +1,11 @@
 //! The timing and cost of failure detection.
 //!
-//! Each of N members probes one other member every 0.3 s, so a dead member is probed after 0.3 s on average.
-//! It is suspected 0.3 s later and, in a healthy cell, declared dead after another 0.8 s. Gossip starts
-//! immediately, so the total is about 1.4 s.
+//! Each member probes its successor once a second, so a dead member is probed within a second. It is suspected
+//! 0.3 s later and, in a healthy cell, declared dead after another 0.8 s. Gossip starts immediately, so the total is
+//! between 1.1 and 2.1 s.
 //!
-//! A probe and its response take about 90 bytes, so the cost is 300 B/s per member regardless of the cell's
-//! size.
+//! A probe and its response take about 90 bytes. With the random probes, the cost is 110 B/s per member in a calm
+//! cell and otherwise 400 B/s, regardless of the cell's size.
 
 use std::{
     num::{NonZeroU8, NonZeroUsize},
@@ -17,8 +17,12 @@ use foca::{Config, PeriodicParams};
 /// The first datagram on a QUIC connection carries at most 1162 bytes.
 pub(crate) const MAX_PACKET: usize = 1150;
 
-/// Each member sends one probe per interval.
+/// Each member probes one random member per interval, unless the cell is calm.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(300);
+/// Number of ticks between the random probes of a calm cell.
+pub(crate) const CALM_PROBE_TICKS: u64 = 4;
+/// A cell is not calm for this long after a change of its members.
+pub(crate) const ALERT_TIME: Duration = Duration::from_secs(10);
 /// How long to wait for the response to a direct probe. This takes a millisecond on a LAN, and somewhat
 /// longer on a busy machine. The rest of `PROBE_INTERVAL` is for indirect probes.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(120);
@@ -62,7 +66,7 @@ const FORGET_DOWN_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// If the wake-up is late by more than this, this node itself was paused.
 pub(crate) const MAX_WAKE_DELAY: Duration = Duration::from_millis(100);
-/// Interval of announcements while no other member is alive, and of other periodic checks.
+/// Interval of the probes of the successor, of announcements while no other member is alive, and of other checks.
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of full state syncs.
 pub(crate) const SYNC_INTERVAL: Duration = Duration::from_secs(10);

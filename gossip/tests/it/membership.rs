@@ -120,6 +120,35 @@ fn figures_a_death() {
 }
 
 #[test]
+fn a_calm_cell_sends_little_and_still_finds_each_death_in_time() {
+    for nodes in [5, 20] {
+        for seed in seeds(10) {
+            let (mut sim, _) = formed(seed, LAN, nodes);
+            sim.run(ms(15_000 + 97 * seed));
+            let before = sim.bytes;
+            sim.run(ms(20_000));
+            let bytes_per_second = (sim.bytes - before) as f64 / 20.0 / nodes as f64;
+            assert!(bytes_per_second <= 150.0, "seed {seed}: {bytes_per_second} B/s a node");
+            let victim = sim.below(nodes);
+            sim.crash(victim);
+            let took = sim.until(ms(2_400), |sim| sim.all_know_dead(victim));
+            assert!(took.is_some(), "seed {seed}, {nodes} nodes\n{}", sim.views());
+        }
+    }
+}
+
+#[test]
+fn a_calm_cell_finds_the_deaths_of_several_neighbours() {
+    for seed in seeds(10) {
+        let (mut sim, _) = formed(seed, LAN, 12);
+        sim.run(ms(15_000 + 97 * seed));
+        (4..7).for_each(|node| sim.crash(node));
+        let took = sim.until(ms(6_000), |sim| (4..7).all(|node| sim.all_know_dead(node)));
+        assert!(took.is_some(), "seed {seed}\n{}", sim.views());
+    }
+}
+
+#[test]
 fn figures_joining_and_standing() {
     let mut sizes = vec![5, 50];
     sizes.extend(
