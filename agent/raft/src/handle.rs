@@ -390,8 +390,19 @@ impl LedgerHandle {
         self.core()?.leader_silence_ms()
     }
 
-    /// Waits for a leader's next append. Use a timeout, because this never returns if the Raft core stops.
-    pub async fn await_append(&self) {
+    /// Returns for how many more milliseconds this node refuses to vote, because it has promised that to a leader.
+    pub fn promise_left_ms(&self) -> u64 {
+        self.core().map_or(0, |core| core.promise_left_ms())
+    }
+
+    /// Returns whether this node leads, and all voters and learners have long had its whole log
+    /// (PROTOCOL resting-leader).
+    pub fn is_resting(&self) -> bool {
+        self.core().is_some_and(|core| core.is_resting())
+    }
+
+    /// Waits for a leader's next message. Use a timeout, because this never returns if the Raft core stops.
+    pub async fn await_leader(&self) {
         let heard = self.core().map(|core| core.heard.subscribe());
         if let Some(mut heard) = heard
             && heard.changed().await.is_ok()

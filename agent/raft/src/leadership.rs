@@ -1,7 +1,7 @@
 //! Keeps a healthy leader in office, and replaces one that has failed (PROTOCOL lease-renewal, pre-vote).
 //!
 //! openraft's timing is fixed, and its core does nothing while it waits for the disk. So this module runs beside
-//! the core. It renews the lease when heartbeats are late, starts all elections among several voters, and
+//! the core. It renews the lease when heartbeats are late or paused, starts all elections among several voters, and
 //! withholds vote requests from the core while this node is bound by a promise.
 //!
 //! `quorum`, `voter` and `link` make the decisions, and `timing` holds them together. `incoming` handles the
@@ -29,7 +29,7 @@ use self::{
     link::{Link, MAX_ROUND_TRIP_MS, Reported},
     quorum::RENEWAL_INTERVAL_MS,
     timing::now_ms,
-    voter::{Attempt, Voter},
+    voter::{Attempt, REST_EXTENSION_MS, Voter},
 };
 use crate::{
     Disk, DiskChange, DiskError, LedgerFile, MetaKey, RaftCall, RaftCallError, RaftReply, SendRpc,
@@ -48,6 +48,8 @@ pub(crate) use self::{
 const QUICK_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A leader stops renewing its lease if its Raft core shows no sign of life for this long.
 const CORE_TIMEOUT_MS: u64 = 5_000;
+/// A core without ticks is asked for a sign of life at this interval.
+const CORE_CHECK_INTERVAL_MS: u64 = 2_000;
 /// `MetaKey::ExtendsPromises` is cleared if no leader has asked for an extension for this long. That must be
 /// longer than any promise.
 const EXTENSION_EXPIRY_MS: u64 = 30_000;
@@ -66,9 +68,10 @@ pub(crate) struct Leadership {
     /// Held from the decision to campaign until the core has received it. Otherwise the core could acknowledge a
     /// heartbeat in between, and then vote for itself.
     campaigning: tokio::sync::Mutex<()>,
-    role_changed: Notify,
+    /// Tells the timers that their next deadline may have changed.
+    rescheduled: Notify,
     extension_asked: Notify,
-    /// Announces each append. Timers that wait for the leader's silence are restarted then, while the thread is
+    /// Announces each append and renewal. Timers that wait for the leader's silence are restarted then, while the thread is
     /// awake anyway, so that they never expire in a healthy cell.
     pub heard: watch::Sender<()>,
 }
@@ -92,7 +95,7 @@ impl Leadership {
             send,
             timing,
             campaigning: tokio::sync::Mutex::new(()),
-            role_changed: Notify::new(),
+            rescheduled: Notify::new(),
             extension_asked: Notify::new(),
             heard: watch::Sender::new(()),
         });
@@ -103,7 +106,7 @@ impl Leadership {
     /// Must be called whenever the core publishes metrics.
     pub(crate) fn observe(&self, metrics: &RaftMetrics<NodeId, EmptyNode>) {
         if self.timing.lock().observe(metrics, now_ms()) {
-            self.role_changed.notify_one();
+            self.rescheduled.notify_one();
         }
     }
 
@@ -113,6 +116,16 @@ impl Leadership {
 
     pub(crate) fn lease_age_ms(&self) -> Option<u64> {
         self.timing.lock().lease_age_ms(now_ms())
+    }
+
+    /// Whether this node leads, and renewals have replaced its heartbeats (PROTOCOL resting-leader).
+    pub(crate) fn is_resting(&self) -> bool {
+        let timing = self.timing.lock();
+        !timing.is_suspended && timing.quorum.is_resting(now_ms())
+    }
+
+    pub(crate) fn promise_left_ms(&self) -> u64 {
+        self.timing.lock().voter.promise_left_ms(now_ms())
     }
 
     pub(crate) fn leader_silence_ms(&self) -> Option<u64> {
@@ -139,6 +152,12 @@ impl Leadership {
         self.allow_candidacy(!on);
         self.timing.lock().is_suspended = on;
         self.raft.runtime_config().heartbeat(!on);
+        self.refresh_metrics();
+    }
+
+    /// Makes the core publish its metrics. They show that it is alive, and switch its ticks on or off.
+    fn refresh_metrics(&self) {
+        self.raft.external_request(|_| {});
     }
 
     /// Campaigns without waiting for the election timeout, unless a promise or another election forbids it.
@@ -174,7 +193,7 @@ impl Leadership {
                 self.renew_if_due(&mut calls).or_else(|| self.campaign_if_due(&mut calls, &mut timeout_ms));
             let wait = Duration::from_millis(next_ms.unwrap_or(0).saturating_sub(now_ms()));
             select! {
-                () = self.role_changed.notified() => {}
+                () = self.rescheduled.notified() => {}
                 Ok(()) = heard.changed() => {}
                 () = sleep(wait), if next_ms.is_some() => {}
             }
@@ -186,6 +205,9 @@ impl Leadership {
         let mut timing = self.timing.lock();
         let now_ms = now_ms();
         let vote = timing.quorum.leading().filter(|_| !timing.quorum.links.is_empty())?;
+        if now_ms > timing.observed_ms + CORE_CHECK_INTERVAL_MS {
+            self.refresh_metrics();
+        }
         if timing.is_suspended || self.is_disk_hanging() || now_ms > timing.observed_ms + CORE_TIMEOUT_MS {
             return Some(now_ms + RENEWAL_INTERVAL_MS);
         }
@@ -198,21 +220,35 @@ impl Leadership {
             };
             calls.spawn(self.clone().renew(node, vote, call));
         }
-        timing.quorum.next_renewal_ms()
+        timing.quorum.next_renewal_ms(now_ms)
     }
 
     async fn renew(self: Arc<Self>, node: NodeId, vote: Vote<NodeId>, call: RaftCall) {
         let sent_ms = now_ms();
-        let Some(RaftReply::Renewed { extension_ms, flush_ms, pending_flush_ms }) =
-            self.ask(node, call).await
-        else {
-            return;
-        };
+        let reply = self.ask(node, call).await;
+        let was_resting = self.is_resting();
+        self.record_reply(node, vote, sent_ms, reply.as_ref());
+        let is_resting = self.is_resting();
+        if is_resting != was_resting {
+            self.refresh_metrics();
+        }
+        if is_resting || was_resting {
+            self.rescheduled.notify_one();
+        }
+    }
+
+    /// Records the reply to a renewal, which is `None` if the call has failed.
+    fn record_reply(&self, node: NodeId, vote: Vote<NodeId>, sent_ms: u64, reply: Option<&RaftReply>) {
         let mut timing = self.timing.lock();
         let Some(link) = timing.quorum.links.get_mut(&node) else { return };
+        link.applied = None;
+        let Some(&RaftReply::Renewed { extension_ms, flush_ms, pending_flush_ms, applied }) = reply else {
+            return;
+        };
         link.flush = Reported { duration_ms: flush_ms, at_ms: sent_ms };
         link.pending_flush = Reported { duration_ms: pending_flush_ms, at_ms: sent_ms };
         if let Some(extension_ms) = extension_ms {
+            link.applied = applied.filter(|_| extension_ms >= REST_EXTENSION_MS);
             timing.quorum.record_renewal(node, vote, sent_ms, extension_ms);
         }
     }
@@ -392,17 +428,21 @@ impl Leadership {
             }
             RaftCall::PreVote { last, election_ms } => Ok(self.pre_vote(last, election_ms).await),
             RaftCall::Renew { vote, extension_ms, round_trip_ms, commit_ms } => {
+                let applied = self.raft.metrics().borrow().last_applied.map(|last| last.index);
                 let mut timing = self.timing.lock();
                 let at_ms = now_ms();
                 timing.leader_round_trip =
                     Reported { duration_ms: round_trip_ms.min(MAX_ROUND_TRIP_MS), at_ms };
                 timing.leader_commit = Reported { duration_ms: commit_ms, at_ms };
-                if extension_ms > 0 {
+                if extension_ms > REST_EXTENSION_MS {
                     timing.extension_asked_ms = at_ms;
                     self.extension_asked.notify_waiters();
                 }
+                let extension_ms = timing.voter.promise(vote.into(), extension_ms, at_ms);
+                self.heard.send_replace(());
                 Ok(RaftReply::Renewed {
-                    extension_ms: timing.voter.promise(vote.into(), extension_ms, at_ms),
+                    extension_ms,
+                    applied,
                     flush_ms: self.flush_ms(),
                     pending_flush_ms: self.file.flush_times().pending_ms(at_ms),
                 })

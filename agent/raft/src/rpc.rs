@@ -86,6 +86,9 @@ pub enum RaftReply {
         flush_ms: u64,
         /// How long its current write has taken so far.
         pending_flush_ms: u64,
+        /// The index of the last entry that the node has applied. covey 2.0.0 does not send it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        applied: Option<u64>,
     },
     PreVoted {
         granted: bool,

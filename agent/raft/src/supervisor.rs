@@ -271,7 +271,7 @@ fn publish_role(leadership: Arc<Leadership>, setup: &Setup, start: u64) -> JoinH
         leadership.set_cell_size(view.cell_size());
         leadership.observe(metrics);
         elect_if_sole_voter(&raft, metrics);
-        ticks.enable(stalled || needs_ticks(metrics));
+        ticks.enable(stalled || needs_ticks(metrics) && !leadership.is_resting());
         let new = match metrics.state {
             _ if stalled => Role::Broken,
             ServerState::Leader => Role::Leader { term: metrics.current_term, start },

@@ -106,6 +106,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The quorum check interval in a single-node cell, where the node is a quorum by itself.
 const SINGLE_NODE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The quorum check interval of a resting leader. It is shorter than the time after which a placer steps down.
+const RESTING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout when no timer is set. Its length does not matter.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The maximum number of messages taken from the inbox at once.
@@ -178,8 +180,7 @@ impl PlacerLoop {
                 self.open_missing_sessions(activation);
             }
             let now = Instant::now();
-            let interval =
-                if self.cell.is_single_node() { SINGLE_NODE_CHECK_INTERVAL } else { QUORUM_CHECK_INTERVAL };
+            let interval = self.quorum_check_interval();
             let next = match self.lease.activation() {
                 Some(_) => self.wake.unwrap_or(now + IDLE_TIMEOUT).min(next_tick(interval)),
                 // No event announces that a leader has regained its quorum.
@@ -236,6 +237,16 @@ impl PlacerLoop {
                     }
                 }
             }
+        }
+    }
+
+    fn quorum_check_interval(&self) -> Duration {
+        if self.cell.is_single_node() {
+            SINGLE_NODE_CHECK_INTERVAL
+        } else if self.cell.ledger.is_resting() && self.cell.has_quorum() {
+            RESTING_CHECK_INTERVAL
+        } else {
+            QUORUM_CHECK_INTERVAL
         }
     }
 

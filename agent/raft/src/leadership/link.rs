@@ -41,6 +41,8 @@ pub(super) struct Link {
     overtaken_calls: u32,
     /// When the last renewal was sent.
     pub renewal_ms: u64,
+    /// The last entry that the node has applied, if it granted the last renewal for long enough to rest.
+    pub applied: Option<u64>,
     /// The node's typical flush time.
     pub flush: Reported,
     /// How long the node's write in progress had taken.

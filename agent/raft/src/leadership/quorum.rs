@@ -1,17 +1,25 @@
-//! Tracks the leader's lease, and decides when to renew it (PROTOCOL placer-lease, lease-renewal). This module
-//! does no I/O.
+//! Tracks the leader's lease, and decides when to renew it (PROTOCOL placer-lease, lease-renewal,
+//! resting-leader). This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::ids::NodeId;
 use openraft::Vote;
 
-use super::{link::Link, voter::MAX_EXTENSION_MS};
+use super::{
+    link::Link,
+    voter::{MAX_EXTENSION_MS, REST_EXTENSION_MS},
+};
 
 /// Renewals begin when Raft's own acknowledgements are this old. On a LAN, they arrive every 150 ms.
 const RENEW_AFTER_MS: u64 = 200;
 /// Renewals do not wait for each other, so that a lost packet delays only one of them.
 pub(super) const RENEWAL_INTERVAL_MS: u64 = 100;
+/// The log is quiet if it has had no new entry for this long.
+const QUIET_AFTER_MS: u64 = 3_000;
+/// The interval of the renewals while the log is quiet. [`REST_EXTENSION_MS`] makes the lease last 250 ms
+/// beyond the next renewal, which is the margin that heartbeats have too.
+const REST_INTERVAL_MS: u64 = 750;
 /// Up to this round trip, the lease is not extended.
 const NEAR_MS: u64 = 50;
 /// Up to this number of members, the cell's size does not extend the lease.
@@ -46,6 +54,10 @@ pub(super) struct Quorum {
     pub called_ms: u64,
     /// The part of the extension that is due to the cell's size.
     margin_ms: u64,
+    /// The index of the log's last entry.
+    last_index: Option<u64>,
+    /// When the log last grew, or this node's leadership changed.
+    changed_ms: u64,
 }
 
 impl Quorum {
@@ -76,10 +88,32 @@ impl Quorum {
         let is_new = std::mem::replace(&mut self.leading, leading) != leading;
         if is_new {
             self.renewed_ms.clear();
+            self.links.values_mut().for_each(|link| link.applied = None);
+            self.changed_ms = now_ms;
         }
         if let Some(age_ms) = ack_age_ms.or((is_new || self.is_sole_voter()).then_some(0)) {
             self.acked_ms = now_ms.saturating_sub(age_ms);
         }
+    }
+
+    /// Records the index of the log's last entry.
+    pub(super) fn observe_log(&mut self, last_index: Option<u64>, now_ms: u64) {
+        if std::mem::replace(&mut self.last_index, last_index) != last_index {
+            self.changed_ms = now_ms;
+        }
+    }
+
+    /// Returns whether this node leads, has nothing to replicate, and needs no other extension.
+    pub(super) fn is_quiet(&self, now_ms: u64) -> bool {
+        self.leading.is_some()
+            && now_ms >= self.changed_ms + QUIET_AFTER_MS
+            && self.needed_extension_ms(now_ms) == 0
+    }
+
+    /// Returns whether renewals can replace the heartbeats, because all nodes have applied the whole log.
+    pub(super) fn is_resting(&self, now_ms: u64) -> bool {
+        let is_current = |link: &Link| link.applied.is_some() && link.applied == self.last_index;
+        !self.links.is_empty() && self.links.values().all(is_current) && self.is_quiet(now_ms)
     }
 
     pub(super) fn leading(&self) -> Option<Vote<NodeId>> {
@@ -126,8 +160,13 @@ impl Quorum {
         self.of_majority(time_of).unwrap_or(0)
     }
 
-    /// Returns the extension to ask for. It covers the round trip, a few retransmissions and the cell's size.
+    /// Returns the extension to ask for.
     pub(super) fn extension_ms(&self, now_ms: u64) -> u64 {
+        if self.is_quiet(now_ms) { REST_EXTENSION_MS } else { self.needed_extension_ms(now_ms) }
+    }
+
+    /// Returns the extension that covers the round trip, a few retransmissions and the cell's size.
+    fn needed_extension_ms(&self, now_ms: u64) -> u64 {
         let distance_ms = 6 * self.fastest_ms(now_ms, Link::round_trip_ms).saturating_sub(NEAR_MS);
         (distance_ms + self.margin_ms).min(MAX_EXTENSION_MS)
     }
@@ -167,9 +206,10 @@ impl Quorum {
 
     /// Returns the nodes that need a renewal now, and assumes that it is sent.
     pub(super) fn take_due_renewals(&mut self, now_ms: u64) -> Vec<NodeId> {
+        let pace = self.pace(now_ms);
         let mut due = Vec::new();
         for (node, link) in &mut self.links {
-            if renewal_due_ms(link, self.acked_ms, self.margin_ms) <= now_ms {
+            if pace.renewal_due_ms(link) <= now_ms {
                 link.renewal_ms = now_ms;
                 due.push(*node);
             }
@@ -177,16 +217,52 @@ impl Quorum {
         due
     }
 
-    pub(super) fn next_renewal_ms(&self) -> Option<u64> {
-        self.links.values().map(|link| renewal_due_ms(link, self.acked_ms, self.margin_ms)).min()
+    pub(super) fn next_renewal_ms(&self, now_ms: u64) -> Option<u64> {
+        let pace = self.pace(now_ms);
+        self.links.values().map(|link| pace.renewal_due_ms(link)).min()
+    }
+
+    fn pace(&self, now_ms: u64) -> Pace {
+        let acked_ms = self.acked_ms;
+        if self.margin_ms > 0 {
+            Pace::Constant
+        } else if self.is_resting(now_ms) {
+            Pace::Resting
+        } else if self.is_quiet(now_ms) {
+            Pace::Quiet { acked_ms }
+        } else {
+            Pace::WhenLate { acked_ms }
+        }
     }
 }
 
-/// A renewal is due if the node is slow to respond, or if the Raft core is too busy to count the responses.
-/// A margin is renewed all the time, because it must have been granted before a burst begins.
-fn renewal_due_ms(link: &Link, acked_ms: u64, margin_ms: u64) -> u64 {
-    let late_ms = if margin_ms > 0 { 0 } else { link.answered_ms.min(acked_ms) + RENEW_AFTER_MS };
-    late_ms.max(link.renewal_ms + RENEWAL_INTERVAL_MS)
+/// When the leader sends renewals. `acked_ms` is that of the [`Quorum`].
+#[derive(Clone, Copy)]
+enum Pace {
+    /// A margin is renewed all the time, because it must have been granted before a burst begins.
+    Constant,
+    /// A renewal is due if the node is slow to respond, or if the Raft core is too busy to count the responses.
+    WhenLate { acked_ms: u64 },
+    /// As `WhenLate`, plus regular renewals. Their responses show whether all nodes have applied the log.
+    Quiet { acked_ms: u64 },
+    /// There are no heartbeats.
+    Resting,
+}
+
+impl Pace {
+    fn renewal_due_ms(self, link: &Link) -> u64 {
+        let late_ms = |acked_ms: u64| link.answered_ms.min(acked_ms) + RENEW_AFTER_MS;
+        // All nodes get their renewals at the same moments, so that the leader wakes once for them.
+        let next_round_ms = (link.renewal_ms + 1).next_multiple_of(REST_INTERVAL_MS);
+        let due_ms = match self {
+            Pace::Constant => 0,
+            Pace::WhenLate { acked_ms } => late_ms(acked_ms),
+            Pace::Quiet { acked_ms } => late_ms(acked_ms).min(next_round_ms),
+            Pace::Resting if link.answered_ms >= link.renewal_ms => next_round_ms,
+            Pace::Resting => 0,
+        };
+        due_ms.max(link.renewal_ms + RENEWAL_INTERVAL_MS)
+    }
 }
 
 #[cfg(test)]
@@ -198,7 +274,7 @@ mod tests {
         Vote::new_committed(term, NodeId(1))
     }
 
-    /// Node 1, which has led these voter sets since time 0.
+    /// Node 1, which has led these voter sets since time 0, and has appended entry 7 at time 5,000.
     fn leader_of(sets: &[&[u64]]) -> Quorum {
         let voters: Vec<BTreeSet<NodeId>> =
             sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect();
@@ -206,6 +282,7 @@ mod tests {
         let mut quorum = Quorum::new(NodeId(1));
         quorum.set_members(voters, &nodes);
         quorum.observe(Some(vote(1)), None, 0);
+        quorum.observe_log(Some(7), 5_000);
         quorum
     }
 
@@ -271,6 +348,54 @@ mod tests {
         // The core now waits for its disk, and does not count this response.
         respond(&mut quorum, 2, 5_150, 1);
         assert_eq!(quorum.take_due_renewals(5_200), [NodeId(2)]);
-        assert_eq!(quorum.next_renewal_ms(), Some(5_300));
+        assert_eq!(quorum.next_renewal_ms(5_200), Some(5_300));
+    }
+
+    /// Sends the due renewals, which all nodes grant at once. Returns how many there were.
+    fn renew(quorum: &mut Quorum, now_ms: u64) -> usize {
+        let extension_ms = quorum.extension_ms(now_ms);
+        let due = quorum.take_due_renewals(now_ms);
+        for node in &due {
+            respond(quorum, node.0, now_ms, 0);
+            quorum.record_renewal(*node, vote(1), now_ms, extension_ms);
+            quorum.links.get_mut(node).unwrap().applied = Some(7);
+        }
+        due.len()
+    }
+
+    #[test]
+    fn a_resting_leader_keeps_its_lease_with_few_renewals() {
+        let mut quorum = leader_of(&[&[1, 2, 3]]);
+        renew(&mut quorum, 7_999);
+        assert!(!quorum.is_resting(7_999));
+        renew(&mut quorum, 8_250);
+        let mut renewals = 0;
+        for now_ms in 8_251..=15_750 {
+            assert!(quorum.is_resting(now_ms) && quorum.age_ms(now_ms) <= 150, "at {now_ms}");
+            renewals += renew(&mut quorum, now_ms);
+        }
+        assert_eq!(renewals, 20);
+    }
+
+    #[test]
+    fn a_resting_leader_repeats_an_unanswered_renewal_soon() {
+        let mut quorum = leader_of(&[&[1, 2, 3]]);
+        renew(&mut quorum, 8_250);
+        assert_eq!(quorum.take_due_renewals(9_000).len(), 2);
+        respond(&mut quorum, 2, 9_000, 1);
+        assert_eq!(quorum.take_due_renewals(9_100), [NodeId(3)]);
+    }
+
+    #[test]
+    fn a_new_entry_or_a_node_that_lacks_one_ends_the_rest() {
+        let mut quorum = leader_of(&[&[1, 2, 3]]);
+        renew(&mut quorum, 8_250);
+        for applied in [None, Some(6), Some(7)] {
+            quorum.links.get_mut(&NodeId(3)).unwrap().applied = applied;
+            assert_eq!(quorum.is_resting(8_300), applied == Some(7));
+        }
+        quorum.observe_log(Some(8), 8_400);
+        assert!(!quorum.is_resting(8_400));
+        assert_eq!(quorum.extension_ms(8_400), 0);
     }
 }

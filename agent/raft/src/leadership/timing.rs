@@ -58,6 +58,7 @@ impl Timing {
             self.quorum.set_members(self.members.membership().get_joint_config().clone(), &nodes);
         }
         self.quorum.observe(leading, metrics.millis_since_quorum_ack, now_ms);
+        self.quorum.observe_log(metrics.last_log_index, now_ms);
         self.voter.observe(metrics.vote, now_ms);
         self.observed_ms = now_ms;
         has_changed

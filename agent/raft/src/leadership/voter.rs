@@ -10,6 +10,8 @@ use openraft::Vote;
 pub(crate) const PROMISE_MS: u64 = 500;
 /// The most that a leader can ask a voter to add to [`PROMISE_MS`].
 pub(super) const MAX_EXTENSION_MS: u64 = 2_500;
+/// The extension that a leader asks for while its log is quiet. A voter grants this much without a note on disk.
+pub(super) const REST_EXTENSION_MS: u64 = 750;
 /// The longest time for which one candidate keeps the others from campaigning.
 const MAX_ELECTION_MS: u64 = 8_000;
 /// Elections back off if more than [`FREE_ELECTIONS`] terms have begun within this time.
@@ -32,7 +34,7 @@ pub(super) struct Voter {
     last_attempt_ms: u64,
     /// When the most recent terms began, newest first.
     terms_ms: VecDeque<u64>,
-    /// Whether the disk says that promises may be extended, so that a restart will keep them.
+    /// Whether the disk says that promises may be extended beyond [`REST_EXTENSION_MS`], so that a restart will keep them.
     pub may_extend: bool,
 }
 
@@ -46,8 +48,12 @@ pub(super) struct Attempt {
 impl Voter {
     /// A node that restarts assumes that it has just made the longest promise that it could have made.
     pub(super) fn restarted(vote: Vote<NodeId>, may_extend: bool, now_ms: u64) -> Voter {
-        let extension_ms = if may_extend { MAX_EXTENSION_MS } else { 0 };
-        Voter { vote, may_extend, promised_until_ms: now_ms + PROMISE_MS + extension_ms, ..Voter::default() }
+        let voter = Voter { vote, may_extend, ..Voter::default() };
+        Voter { promised_until_ms: now_ms + PROMISE_MS + voter.max_extension_ms(), ..voter }
+    }
+
+    fn max_extension_ms(&self) -> u64 {
+        if self.may_extend { MAX_EXTENSION_MS } else { REST_EXTENSION_MS }
     }
 
     /// Records the core's vote.
@@ -73,7 +79,7 @@ impl Voter {
         if leader < self.vote {
             return None;
         }
-        let extension_ms = if self.may_extend { extension_ms.min(MAX_EXTENSION_MS) } else { 0 };
+        let extension_ms = extension_ms.min(self.max_extension_ms());
         self.promised_until_ms = self.promised_until_ms.max(now_ms + PROMISE_MS + extension_ms);
         self.deferred_until_ms = 0;
         self.has_given_way = false;
@@ -159,7 +165,7 @@ mod tests {
         for may_extend in [false, true] {
             let mut voter = Voter::restarted(leader(1), may_extend, 0);
             let extension_ms = voter.promise(leader(1), u64::MAX, 9_000).unwrap();
-            assert_eq!(extension_ms > 0, may_extend);
+            assert_eq!(extension_ms > REST_EXTENSION_MS, may_extend);
             voter.promise(leader(1), 0, 9_000);
             assert_eq!(voter.promise_left_ms(9_000), PROMISE_MS + extension_ms);
             let restarted = Voter::restarted(leader(1), may_extend, 9_000);
@@ -182,10 +188,10 @@ mod tests {
     #[test]
     fn a_message_from_the_leader_voids_a_pre_vote() {
         let mut voter = Voter::restarted(leader(1), false, 0);
-        assert_eq!(voter.begin_attempt(499), None);
-        let attempt = voter.begin_attempt(900).unwrap();
+        assert_eq!(voter.begin_attempt(1_249), None);
+        let attempt = voter.begin_attempt(1_600).unwrap();
         assert!(voter.is_current(attempt));
-        voter.promise(leader(1), 0, 901);
+        voter.promise(leader(1), 0, 1_601);
         assert!(!voter.is_current(attempt));
     }
 

@@ -24,6 +24,8 @@ struct Network {
     flush: Duration,
     cut_off: Option<u64>,
     calls: u32,
+    appends: u32,
+    renewals: u32,
     /// What the node that is cut off has tried to send.
     lost_pre_votes: u32,
     lost_votes: u32,
@@ -37,6 +39,8 @@ impl Network {
             self.lost_votes += u32::from(matches!(call, RaftCall::Vote { .. }));
             return None;
         }
+        self.appends += u32::from(matches!(call, RaftCall::Append { .. }));
+        self.renewals += u32::from(matches!(call, RaftCall::Renew { .. }));
         let writes = match call {
             RaftCall::Append { entries, .. } => !entries.is_empty(),
             other => matches!(other, RaftCall::Vote { .. }),
@@ -92,6 +96,10 @@ impl Cell {
         self.ledgers[&id].millis_since_quorum_ack().is_some_and(|age| age < LEASE_MS)
     }
 
+    fn calls(&self, count: impl Fn(&Network) -> u32) -> u32 {
+        count(&self.network.lock().unwrap())
+    }
+
     async fn commit(&self, id: u64) {
         timeout(TIMEOUT, insist(&self.ledgers, &admit(id))).await.unwrap();
     }
@@ -140,6 +148,23 @@ async fn a_voter_that_is_cut_off_starts_no_election_and_returns_to_the_same_lead
     cell.network.lock().unwrap().cut_off = None;
     until(|| cell.ledgers[&3].state().roster.len() == 2).await;
     assert_eq!(*cell.ledgers[&1].role().borrow(), role);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resting_leader_sends_no_heartbeats_and_can_commit_and_be_replaced() {
+    let mut cell = Cell::start(Network::default()).await;
+    until(|| cell.ledgers[&1].is_resting()).await;
+    // The rest outlasts the time after which a silent Raft core would cost the leader its lease.
+    let before = cell.calls(|network| network.renewals);
+    until(|| cell.calls(|network| network.renewals) >= before + 4).await;
+    let appends = cell.calls(|network| network.appends);
+    until(|| cell.calls(|network| network.renewals) >= before + 18).await;
+    assert_eq!(cell.calls(|network| network.appends), appends);
+
+    cell.commit(2).await;
+    until(|| cell.ledgers[&3].state().roster.len() == 2).await;
+    until(|| cell.ledgers[&1].is_resting()).await;
+    cell.replace_leader().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

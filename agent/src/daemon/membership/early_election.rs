@@ -31,8 +31,9 @@ pub(crate) async fn run(cell: Cell) {
         let silent_ms = cell.ledger.leader_silence_ms().unwrap_or(0);
         if silent_ms < PROBE_AFTER_MS {
             // Each heartbeat restarts the timer, which is cheaper than a separate wake-up.
-            let left = Duration::from_millis(PROBE_AFTER_MS - silent_ms);
-            let _ = timeout(left, cell.ledger.await_append()).await;
+            let extension_ms = cell.ledger.promise_left_ms().saturating_sub(lease_ms);
+            let left = Duration::from_millis(extension_ms + PROBE_AFTER_MS - silent_ms);
+            let _ = timeout(left, cell.ledger.await_leader()).await;
             continue;
         }
         // If this node's turn has already passed, either the node was paused or no election is possible.

@@ -30,9 +30,9 @@ use super::voter_speed::SharedSpeeds;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A check examines all members. So while the voters need no change, a large cell waits this long for each member.
 const CHECK_INTERVAL_PER_MEMBER: Duration = Duration::from_micros(500);
-/// The check interval in a single-node cell, where a joining node ends the wait early. The candidacy check is
-/// notified of most changes, so it polls at half this interval even with several voters.
-const SINGLE_NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The check interval in a single-node cell and under a resting leader, where a new entry ends the wait early.
+/// The candidacy check is notified of most changes, so it always has this interval.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the authority's key is resent to its second holder, which may have lost it.
 const ENTRUST_INTERVAL: Duration = Duration::from_secs(600);
 /// The number of addresses that are proposed together, so that they share a commit.
@@ -81,15 +81,15 @@ pub(crate) async fn run(
             node.handicap = locked(&speeds).handicap(*id, &group);
         }
         let levels = about.iter().map(|(id, node)| (*id, node.ledger_level)).collect();
-        let alone = cell.is_single_node();
+        let is_idle = cell.is_single_node() || cell.ledger.is_resting();
         let change = cell
             .ledger
             .voter_set()
             .and_then(|voters| next_voter_change(&ledger, &voters, nodes, &levels, now));
+        let shortest = if is_idle { IDLE_CHECK_INTERVAL } else { CHECK_INTERVAL };
         let pause = match change {
-            _ if alone => SINGLE_NODE_CHECK_INTERVAL,
-            Some(VoterChange::Step(_)) => CHECK_INTERVAL,
-            _ => CHECK_INTERVAL.max(CHECK_INTERVAL_PER_MEMBER * ledger.roster.len() as u32),
+            Some(VoterChange::Step(_)) => shortest,
+            _ => shortest.max(CHECK_INTERVAL_PER_MEMBER * ledger.roster.len() as u32),
         };
         let second = second_holder(&ledger, &cell.ledger.voters(), &alive);
         drop(ledger);
@@ -110,7 +110,7 @@ pub(crate) async fn run(
         tokio::select! {
             () = tick(pause) => {}
             // A node may have joined.
-            changed = applied.changed(), if alone => if changed.is_err() { return },
+            changed = applied.changed(), if is_idle => if changed.is_err() { return },
         }
     }
 }
@@ -143,7 +143,7 @@ pub(crate) async fn manage_candidacy(cell: Cell) {
             changed = members.changed() => if changed.is_err() { return },
             changed = applied.changed() => if changed.is_err() { return },
             // The Raft instance may have been restarted, or the voters may have changed.
-            () = tick(SINGLE_NODE_CHECK_INTERVAL / if voters.iter().eq([&cell.me()]) { 1 } else { 2 }) => {}
+            () = tick(IDLE_CHECK_INTERVAL) => {}
         }
     }
 }
