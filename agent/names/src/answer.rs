@@ -313,7 +313,7 @@ impl Writer<'_> {
                 return self.write(Rcode::NOERROR, records);
             }
             Target::Task(_) => tasks().next().is_some(),
-            // The proxy resolves this name for each request, so its cache cannot send one to a task that has left.
+            // The proxy resolves this name for each connection, so its cache cannot open one to a task that has left.
             Target::Backend(_) => !ready.is_empty(),
             Target::Service | Target::AllTasks | Target::Version(_) => true,
         };

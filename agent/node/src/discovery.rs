@@ -25,7 +25,10 @@ use agent_core::{
     backoff::Backoff,
     cell::allowance,
     event::{Event, RunEvent, RunId},
-    network::services::{LocalServices, Peers, Phase},
+    network::{
+        domains::proxy,
+        services::{LocalServices, Peers, Phase},
+    },
 };
 use agent_member::{handles::node_handle::NodeHandle, journal::Journal, retry::Retry};
 use host::{clock, sync::send_if_changed};
@@ -58,6 +61,8 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(2);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// How long a new client of a stopping proxy has for its TLS handshake and its first request.
 const FIRST_REQUEST_TIME: Duration = Duration::from_secs(1);
+/// How long a proxy can send requests to a task that has left, including the time until its node learns of that.
+const KEPT_CONNECTION_TIME: Duration = proxy::RECORD_LIFETIME.saturating_add(Duration::from_millis(500));
 /// Timeout when there is nothing to wait for. Its length does not matter.
 const IDLE: Duration = Duration::from_secs(3_600);
 const NAMES_WARNING: &str = "job names do not work on this node";
@@ -188,10 +193,14 @@ impl Discovery {
                 if inputs.services.is_proxy_stopping() {
                     in_flight = in_flight.max(FIRST_REQUEST_TIME);
                 }
+                let is_proxied = inputs.services.is_proxied_task_leaving();
                 tokio::spawn(async move {
                     // A distant client's connection enters the queue a round trip after its first packet.
                     if !in_flight.is_zero() {
                         sleep(in_flight).await;
+                    }
+                    if is_proxied {
+                        queue.await_no_connections(KEPT_CONNECTION_TIME).await;
                     }
                     queue.drained().await;
                     node.tell(Event::Run { run, event: RunEvent::Withdrawn });

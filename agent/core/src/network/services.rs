@@ -186,6 +186,14 @@ impl LocalServices {
         })
     }
 
+    /// Whether a task that the proxy may have connections to is about to stop.
+    pub fn is_proxied_task_leaving(&self) -> bool {
+        self.tasks.iter().any(|(job, tasks)| {
+            tasks.iter().any(|task| task.phase == Phase::Leaving)
+                && self.list.get(job).is_some_and(|service| !service.domains.is_empty())
+        })
+    }
+
     /// The admitted tasks of a job. The node knows its own better than the placer's list does.
     pub fn members(&self, service: &Service) -> impl Iterator<Item = Member> {
         let own = self.tasks_of(&service.job).iter().map(|task| Member {

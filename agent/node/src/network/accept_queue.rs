@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::socket_table::{self, LISTENING};
+use super::socket_table::{self, ESTABLISHED, LISTENING, Socket};
 
 /// How long to wait for the queue to drain. A program with a low CPU limit accepts slowly, but it must not
 /// delay a stop indefinitely.
 const TIMEOUT: Duration = Duration::from_millis(800);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Finding no connection takes a pass over the kernel's whole table.
+const CONNECTIONS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The queues of a task's ports.
 #[derive(Debug)]
@@ -30,19 +32,35 @@ impl AcceptQueue {
         }
     }
 
+    /// Waits until the ports have no open connections, for at most `limit` (PROTOCOL kept-connections).
+    pub async fn await_no_connections(&self, limit: Duration) {
+        let end = Instant::now() + limit;
+        while self.has_connections() && Instant::now() < end {
+            sleep(CONNECTIONS_INTERVAL).await;
+        }
+    }
+
     /// Returns the number of queued connections, or 0 if the process has exited.
     fn length(&self) -> u64 {
-        let Some(pid) = self.pid else { return 0 };
-        let mut length = 0;
-        for table in ["tcp", "tcp6"] {
-            let sockets = socket_table::read(&format!("/proc/{pid}/net/{table}"));
-            for socket in sockets.take_while(|socket| socket.state == LISTENING) {
-                if self.ports.is_empty() || self.ports.contains(&socket.port) {
-                    length += socket.queued;
-                }
-            }
-        }
-        length
+        let listeners = self.tables().flat_map(|table| table.take_while(|socket| socket.state == LISTENING));
+        listeners.filter(|socket| self.has_port(socket)).map(|socket| socket.queued).sum()
+    }
+
+    fn has_connections(&self) -> bool {
+        self.tables().flatten().any(|socket| socket.state == ESTABLISHED && self.has_port(&socket))
+    }
+
+    fn has_port(&self, socket: &Socket) -> bool {
+        self.ports.is_empty() || self.ports.contains(&socket.port)
+    }
+
+    /// The TCP sockets of the task's network, for IPv4 and for IPv6.
+    fn tables(&self) -> impl Iterator<Item = impl Iterator<Item = Socket>> {
+        let paths = self
+            .pid
+            .into_iter()
+            .flat_map(|pid| ["tcp", "tcp6"].map(|name| format!("/proc/{pid}/net/{name}")));
+        paths.map(|path| socket_table::read(&path))
     }
 }
 
@@ -64,5 +82,19 @@ mod tests {
         let _accepted = [(); 2].map(|()| server.accept().unwrap());
         queue.drained().await;
         assert_eq!(queue.length(), 0);
+    }
+
+    #[tokio::test]
+    async fn an_accepted_connection_counts_until_its_client_closes_it() {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = server.local_addr().unwrap().port();
+        let queue = AcceptQueue { pid: i32::try_from(std::process::id()).ok(), ports: vec![port] };
+        assert!(!queue.has_connections());
+        let client = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        let _accepted = server.accept().unwrap();
+        assert!(queue.has_connections());
+        drop(client);
+        queue.await_no_connections(Duration::from_secs(60)).await;
+        assert!(!queue.has_connections());
     }
 }

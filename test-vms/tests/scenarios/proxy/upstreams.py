@@ -2,9 +2,11 @@
 
 import os
 import queue
+import signal
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 
 import grpc
 
@@ -35,6 +37,37 @@ class Fragile(BaseHTTPRequestHandler):
 
 def serve_http():
     HTTPServer(("", PORT), Fragile).serve_forever()
+
+
+class KeepAlive(Fragile):
+    """Keeps connections open, and names the client's port at /port. Like Fastify, it responds with 503 after SIGTERM."""
+
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    is_stopping = False
+
+    def do_GET(self):
+        if KeepAlive.is_stopping:
+            self.send_error(503)
+        elif self.path == "/port":
+            body = f"{INDEX}:{self.client_address[1]}"
+            self.send_response(200)
+            self.send_header("Content-Length", len(body))
+            self.end_headers()
+            self.wfile.write(body.encode())
+        else:
+            super().do_GET()
+
+    do_POST = do_GET
+
+
+def serve_keep_alive():
+    def stop(_signal, _frame):
+        KeepAlive.is_stopping = True
+        threading.Timer(0.5, os._exit, [0]).start()
+
+    signal.signal(signal.SIGTERM, stop)
+    ThreadingHTTPServer(("", PORT), KeepAlive).serve_forever()
 
 
 def serve_grpc():
@@ -71,4 +104,5 @@ def call(address, name, authority):
     print(*sorted(tasks))
 
 
-{"http": serve_http, "grpc": serve_grpc, "call": call}[sys.argv[1]](*sys.argv[2:])
+PROGRAMS = {"http": serve_http, "keep-alive": serve_keep_alive, "grpc": serve_grpc, "call": call}
+PROGRAMS[sys.argv[1]](*sys.argv[2:])

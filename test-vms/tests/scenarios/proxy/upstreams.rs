@@ -1,6 +1,6 @@
 //! How the proxy chooses a task, and when it repeats a request.
 
-use std::{collections::BTreeSet, fs, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, fs, net::SocketAddr, thread, time::Duration};
 
 use serde_json::json;
 use test_vms::{
@@ -121,6 +121,42 @@ fn a_get_that_crashes_its_task_is_repeated_once_and_a_post_never() {
         restarts >= 2 && tasks.iter().all(|task| task.state == "running")
     });
     assert_eq!(after.values().map(|task| task.restarts).sum::<u64>(), 2, "{after:#?}");
+}
+
+#[test]
+#[ignore = "slow: run by make long"]
+fn kept_connections_carry_only_gets_and_lose_none_in_a_restart() {
+    let site = Site::with_python("proxy-kept", "keep-alive", &format!("'{NAME}'"));
+    let cell = &site.cell;
+    site.wait_for_tasks("/", 3);
+    let connections = |what: &str| {
+        let mut stream = site.client.connect(site.proxy, NAME, Duration::from_secs(30)).unwrap();
+        let bodies: BTreeSet<String> =
+            (0..60).map(|_| request(&mut stream, what, NAME, "").unwrap().body).collect();
+        bodies.len()
+    };
+    assert!(connections("GET /port") < 30);
+    assert_eq!(connections("POST /port"), 60);
+
+    thread::scope(|scope| {
+        let restart = scope.spawn(|| cell.covey("h1", &["restart", "app", "--wait"]).unwrap());
+        let mut stream = site.client.connect(site.proxy, NAME, Duration::from_secs(30)).unwrap();
+        while !restart.is_finished() {
+            let response = request(&mut stream, "GET /", NAME, "").unwrap();
+            assert_eq!(response.status, 200, "{response:?}");
+        }
+    });
+
+    // Go repeats a request when a kept connection breaks, which must not spread a crash to all tasks.
+    site.wait_for_tasks("/", 3);
+    let restarts = |tasks: &mut dyn Iterator<Item = &Task>| tasks.map(|task| task.restarts).sum::<u64>();
+    let before = restarts(&mut cell.wait_listening("h1", "app", 3, &names(&["h1"])).values());
+    connections("GET /port");
+    assert_eq!(site.send("GET /crash", "").status, 502);
+    let after = cell.wait_tasks("h1", "app", "the crashed tasks run again", |tasks| {
+        restarts(&mut tasks.iter()) >= before + 2 && tasks.iter().all(|task| task.state == "running")
+    });
+    assert_eq!(restarts(&mut after.values()), before + 2, "{after:#?}");
 }
 
 #[test]

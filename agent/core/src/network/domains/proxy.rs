@@ -20,6 +20,7 @@ use ledger::{JobRoute, ROOT, Sealed, SecretKey};
 use model::{ids::JobKey, job::quantity::parse_bytes};
 use serde_json::{Value, json};
 
+pub use self::upstream::RECORD_LIFETIME;
 use self::{
     budget::{TRUSTED_PROXIES_VARIABLE, heap_limit},
     tls::Served,

@@ -3,6 +3,8 @@
 //! The proxy learns the ready tasks from SRV records of the node's DNS responder. It dials a task by a name such as
 //! `10-61-2-7-8080.v3.web.ann.ZONE.`, which has the task's address, port and version.
 
+use std::time::Duration;
+
 use ledger::JobRoute;
 use model::job::domain::Protocol;
 use serde_json::{Value, json};
@@ -13,13 +15,39 @@ use super::{Inputs, PUBLIC_SERVERS, answer};
 struct SharedRoutes {
     http: &'static str,
     http2: &'static str,
+    /// The part of `http` that opens a new connection for a request.
+    dial_http: &'static str,
     /// How long the proxy keeps dialling for one request.
     try_duration: &'static str,
+    keeps_connections: bool,
 }
 
-const USUAL: SharedRoutes = SharedRoutes { http: "to-http", http2: "to-http2", try_duration: "15s" };
+const USUAL: SharedRoutes = SharedRoutes {
+    http: "to-http",
+    http2: "to-http2",
+    dial_http: "dial-http",
+    try_duration: "15s",
+    keeps_connections: true,
+};
 /// A request to a job that scales to zero waits for as long as the node lets the task wake (PROTOCOL local-wake).
-const WAKING: SharedRoutes = SharedRoutes { http: "wake-http", http2: "wake-http2", try_duration: "2m" };
+/// The node counts an open connection as activity, so the proxy keeps none.
+const WAKING: SharedRoutes = SharedRoutes {
+    http: "wake-http",
+    http2: "wake-http2",
+    dial_http: "dial-wake-http",
+    try_duration: "2m",
+    keeps_connections: false,
+};
+/// How long the proxy uses a list of tasks, and so how long a task that has left can get requests over kept connections.
+///
+/// Requests queue for one lock to refresh the records. If the records expired before a busy proxy got to the next
+/// request, each of them would make its own query.
+pub const RECORD_LIFETIME: Duration = Duration::from_secs(2);
+/// An idle connection is closed after this time, so only a busy task has kept connections. A longer time would save
+/// little, and a server with a single thread accepts no other connection meanwhile.
+const KEPT_CONNECTION_TIMEOUT: &str = "50ms";
+/// The most idle connections to one task. Go tries each of them with a request that makes the task drop connections.
+const MAX_IDLE_CONNECTIONS: u32 = 4;
 /// The methods of the requests that may be sent twice. PUT is idempotent too, but the proxy does not keep its body.
 const REPEATABLE_METHODS: [&str; 2] = ["GET", "HEAD"];
 /// The `max_requests` of a checker. It is never reached, and only tells a checker from a task.
@@ -43,12 +71,20 @@ pub(super) fn handlers(inputs: &Inputs<'_>, route: &JobRoute) -> Vec<Value> {
 pub(super) fn configure(configuration: &mut Value, job_routes: &[JobRoute], stream_close_delay: &str) {
     let waking = job_routes.iter().any(|route| route.may_sleep).then_some(WAKING);
     for shared in [USUAL].into_iter().chain(waking) {
-        let proxy = |version: &str| reverse_proxy(version, stream_close_delay, shared.try_duration);
+        let dial = |version: &str| {
+            let proxy = over_new_connection(version, stream_close_delay, shared.try_duration);
+            json!({ "handle": [mark_retries(), proxy] })
+        };
+        let mut routes = vec![detected_grpc(shared.http2)];
+        if shared.keeps_connections {
+            routes.push(over_kept_connection(stream_close_delay, shared.dial_http));
+        }
+        routes.push(json!({ "handle": [invoke(shared.dial_http)] }));
         for name in PUBLIC_SERVERS {
             let named = &mut configuration["apps"]["http"]["servers"][name]["named_routes"];
-            let routes = [detected_grpc(shared.http2), json!({ "handle": [mark_retries(), proxy("1.1")] })];
             named[shared.http] = json!({ "handle": [{ "handler": "subroute", "routes": routes }] });
-            named[shared.http2] = json!({ "handle": [mark_retries(), proxy("h2c")] });
+            named[shared.dial_http] = dial("1.1");
+            named[shared.http2] = dial("h2c");
         }
     }
 }
@@ -95,7 +131,42 @@ fn detected_grpc(http2_route: &str) -> Value {
     })
 }
 
-fn reverse_proxy(http_version: &str, stream_close_delay: &str, try_duration: &str) -> Value {
+/// Returns a route that tries a repeatable request once over a kept connection, and then leaves it to `dial_route`.
+///
+/// Other requests need a new connection, because a task could close a kept one just as they are sent.
+///
+/// If a kept connection breaks, Go dials the same task again, and reports only that failure. The request may have crashed
+/// the task, so even a failed dial uses up the request's one repetition.
+fn over_kept_connection(stream_close_delay: &str, dial_route: &str) -> Value {
+    let mut proxy = reverse_proxy("1.1", stream_close_delay);
+    proxy["transport"]["keep_alive"] =
+        json!({ "idle_timeout": KEPT_CONNECTION_TIMEOUT, "max_idle_conns_per_host": MAX_IDLE_CONNECTIONS });
+    let no_body = json!({ "Content-Length": null, "Transfer-Encoding": null });
+    json!({
+        "match": [{ "method": REPEATABLE_METHODS, "header": no_body }],
+        "handle": [{
+            "handler": "subroute",
+            "routes": [{ "handle": [mark_retries(), proxy] }],
+            "errors": { "routes": [{ "match": [repeat_once()], "handle": [invoke(dial_route)] }] },
+        }],
+    })
+}
+
+/// Returns a handler that dials for each request, until a task accepts the connection.
+fn over_new_connection(http_version: &str, stream_close_delay: &str, try_duration: &str) -> Value {
+    let mut proxy = reverse_proxy(http_version, stream_close_delay);
+    proxy["transport"]["keep_alive"] = json!({ "enabled": false });
+    proxy["load_balancing"] = json!({
+        "retries": 100,
+        "try_duration": try_duration,
+        // During an update, many requests first meet a stale record.
+        "try_interval": "25ms",
+        "retry_match": [repeat_once()],
+    });
+    proxy
+}
+
+fn reverse_proxy(http_version: &str, stream_close_delay: &str) -> Value {
     json!({
         "handler": "reverse_proxy",
         // Caddy caches only 100 names. A miss costs one query to the node's own responder.
@@ -103,9 +174,7 @@ fn reverse_proxy(http_version: &str, stream_close_delay: &str, try_duration: &st
             "source": "srv",
             // `{covey.retry}` is empty in the first attempt, so the responder can recognize a retry.
             "name": "_{http.vars.service_port}._proxy{covey.retry}.{http.vars.service}",
-            // Requests queue for one lock to refresh the records. If the records expire before a busy proxy gets to
-            // the next request, each of them makes its own query. A stale record only costs a retry.
-            "refresh": "2s",
+            "refresh": format!("{}ms", RECORD_LIFETIME.as_millis()),
             // Avoids an IPv6 lookup for each request.
             "dial_network": "tcp4",
         },
@@ -114,18 +183,8 @@ fn reverse_proxy(http_version: &str, stream_close_delay: &str, try_duration: &st
         "transport": {
             "protocol": "http",
             "versions": [http_version],
-            // A stopping task could close a keep-alive connection just as a request is sent.
-            // An idle connection would also keep a task from sleeping.
-            "keep_alive": { "enabled": false },
             // This includes the time that a busy proxy takes to notice the DNS response and the connection.
             "dial_timeout": "3s",
-        },
-        "load_balancing": {
-            "retries": 100,
-            "try_duration": try_duration,
-            // During an update, many requests first meet a stale record.
-            "try_interval": "25ms",
-            "retry_match": [repeat_once()],
         },
         // How long WebSocket connections survive a reload.
         "stream_close_delay": stream_close_delay,
