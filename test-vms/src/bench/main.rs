@@ -178,7 +178,7 @@ const BENCHMARKS: &[Benchmark] = &[
     },
     Benchmark {
         name: "forecast",
-        about: "the savings and errors of a node's forecast on three public traces",
+        about: "the savings and errors of a node's forecast on two public traces",
         count: 1,
         run: offline::forecast::run,
     },

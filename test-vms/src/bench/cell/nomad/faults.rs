@@ -27,6 +27,10 @@ const GOAL_TASKS: usize = 50;
 /// Few enough that their start does not make Nomad's clients miss the shortest heartbeat.
 const COMPARED_TASKS: usize = 20;
 
+/// After this long without a change, covey's nodes probe each other less often, and its leader has a longer lease.
+/// A failover is slowest in that state, in which most losses happen.
+const CALM_TIME: Duration = Duration::from_secs(11);
+
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_ATTEMPTS: usize = 240;
 
@@ -48,6 +52,20 @@ struct Times {
     accepted: Samples,
 }
 
+/// What a system runs when it loses a host.
+#[derive(Clone, Copy)]
+struct Load {
+    tasks: usize,
+    running_for: Duration,
+}
+
+impl Load {
+    const CALM: Load = Load { tasks: COMPARED_TASKS, running_for: CALM_TIME };
+    const JUST_STARTED: Load = Load { tasks: GOAL_TASKS, running_for: Duration::ZERO };
+    /// Nomad's timers do not depend on recent changes.
+    const NOMAD: Load = Load { tasks: COMPARED_TASKS, running_for: Duration::ZERO };
+}
+
 /// What a power loss leaves behind.
 struct Aftermath {
     lost_host: String,
@@ -60,9 +78,9 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let victims = [Victim::Node, Victim::Leader].repeat(count);
     let mut covey = Covey::up(HOSTS)?;
     let mut ours = Times::default();
-    lose_in_turn(&mut covey, &victims, COMPARED_TASKS, &mut ours)?;
+    lose_in_turn(&mut covey, &victims, Load::CALM, &mut ours)?;
     let mut larger = Times::default();
-    lose_in_turn(&mut covey, &victims, GOAL_TASKS, &mut larger)?;
+    lose_in_turn(&mut covey, &victims, Load::JUST_STARTED, &mut larger)?;
     drop(covey);
     let theirs = nomad_times(Heartbeat::Shortest, &victims);
 
@@ -95,7 +113,7 @@ pub(crate) fn with_default_heartbeat(count: usize) -> Result<Vec<Row>> {
     let peer = Nomad::installed()?;
     let victims = vec![Victim::Node; count];
     let mut ours = Times::default();
-    lose_in_turn(&mut Covey::up(HOSTS)?, &victims, COMPARED_TASKS, &mut ours)?;
+    lose_in_turn(&mut Covey::up(HOSTS)?, &victims, Load::CALM, &mut ours)?;
     let theirs = nomad_times(Heartbeat::Default, &victims);
     Ok(vec![compared_row(NODE_MOVED, &ours.node_moved, &peer, &theirs.node_moved)])
 }
@@ -103,14 +121,14 @@ pub(crate) fn with_default_heartbeat(count: usize) -> Result<Vec<Row>> {
 /// All losses happen in one cluster, because Nomad needs half a minute to form one.
 fn nomad_times(heartbeat: Heartbeat, victims: &[Victim]) -> Times {
     let mut times = Times::default();
-    attempt("Nomad", || lose_in_turn(&mut Nomad::up(HOSTS, heartbeat)?, victims, COMPARED_TASKS, &mut times));
+    attempt("Nomad", || lose_in_turn(&mut Nomad::up(HOSTS, heartbeat)?, victims, Load::NOMAD, &mut times));
     times
 }
 
 fn compared_row(what: &str, ours: &Samples, peer: &str, theirs: &Samples) -> Row {
     let spread = |times: &Samples| format!("the worst of {} losses took {:.2} s", times.count(), times.max());
     let note = format!(
-        "The cell has {COMPARED_TASKS} tasks. With covey's five voters, {}. With Nomad's three servers, {}.",
+        "The cell is idle, and has {COMPARED_TASKS} tasks. With covey's five voters, {}. With Nomad's three servers, {}.",
         spread(ours),
         spread(theirs)
     );
@@ -118,17 +136,17 @@ fn compared_row(what: &str, ours: &Samples, peer: &str, theirs: &Samples) -> Row
 }
 
 fn median_row(what: &str, times: &Samples) -> Row {
-    Row::new(format!("{what}, in a cell with {GOAL_TASKS} tasks"), times.median(), Unit::Seconds)
+    Row::new(format!("{what}, just after {GOAL_TASKS} tasks have started"), times.median(), Unit::Seconds)
 }
 
 fn worst_row(what: &str, times: &Samples) -> Row {
-    Row::new(format!("{what}, in a cell with {GOAL_TASKS} tasks, worst"), times.max(), Unit::Seconds)
+    Row::new(format!("{what}, just after {GOAL_TASKS} tasks have started, worst"), times.max(), Unit::Seconds)
 }
 
 /// Powers a host off for each victim, and restores the system after each loss.
-fn lose_in_turn(system: &mut dyn System, victims: &[Victim], tasks: usize, times: &mut Times) -> Result<()> {
+fn lose_in_turn(system: &mut dyn System, victims: &[Victim], load: Load, times: &mut Times) -> Result<()> {
     for (round, victim) in victims.iter().enumerate() {
-        let aftermath = lose(system, *victim, round, tasks, times)?;
+        let aftermath = lose(system, *victim, round, load, times)?;
         system.revive(&aftermath.lost_host)?;
         aftermath.jobs.iter().try_for_each(|job| system.remove(job))?;
     }
@@ -141,7 +159,7 @@ fn lose(
     system: &dyn System,
     victim: Victim,
     round: usize,
-    tasks: usize,
+    load: Load,
     times: &mut Times,
 ) -> Result<Aftermath> {
     let lab = system.lab();
@@ -153,10 +171,11 @@ fn lose(
         Victim::Node if leader == "h5" => "h4".to_owned(),
         Victim::Node => "h5".to_owned(),
     };
-    let service = Observer::new(lab, bystander, &format!("service-{round}"), Kind::Service, tasks)?;
+    let service = Observer::new(lab, bystander, &format!("service-{round}"), Kind::Service, load.tasks)?;
     let next = Observer::new(lab, bystander, &format!("next-{round}"), Kind::Service, 1)?;
     let doomed = deploy(system, &service, &lost_host)?;
     let doomed_count = doomed.len();
+    thread::sleep(load.running_for);
 
     let begun = Instant::now();
     lab.crash(&lost_host)?;
