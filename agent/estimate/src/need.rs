@@ -57,7 +57,7 @@ pub struct Need {
     pub seen: f64,
     pub margin: f64,
     pub untested: f64,
-    /// The most that the estimate can be: a task's limit, or what the limits allow all tasks together.
+    /// The most that the estimate can be: a task's limit, or the sum of the estimates of all tasks.
     pub limit: f64,
     /// How long the usage behind `seen` was measured: at most the time for which a peak counts.
     pub age_ms: f64,
