@@ -174,11 +174,11 @@ fn a_health_check_that_times_out_restarts_the_task_and_is_named() {
     node.run_job(&format!("{WEB}{check}\n"));
     let before = node.task("web/0");
     get(&before, "/hang");
-    let ended = node.until("web/0", |task| task["exit"]["cause"] == "unhealthy");
-    assert!(
-        ended["restarts"].as_u64() > before["restarts"].as_u64() || ended["state"] != "running",
-        "{ended}"
-    );
+    // On a busy machine, `before` can already show the exit of an earlier run that missed this short timeout.
+    let ended = node.until("web/0", |task| {
+        let has_ended = task["restarts"].as_u64() > before["restarts"].as_u64() || task["state"] != "running";
+        has_ended && task["exit"]["cause"] == "unhealthy"
+    });
     // All users see a task's reason.
     assert!(!ended["reason"].to_string().contains("/healthz"), "{ended}");
     let events = node.events("web");
