@@ -89,9 +89,14 @@ fn freeze(cgroups: &[PathBuf], until: Instant) -> Result<()> {
     Ok(())
 }
 
+/// The end of a pause of `most` that is reserved for thawing.
+fn thaw_margin(most: Duration) -> Duration {
+    THAW_MARGIN.min(most / 10)
+}
+
 /// The time that is available for work in a pause that must not exceed `most`.
 pub(crate) fn usable(most: Duration) -> Duration {
-    most - THAW_MARGIN.min(most / 10)
+    most - thaw_margin(most)
 }
 
 /// Fails if there are writers, and work that takes `estimate` does not fit into a pause of `most`.
@@ -100,7 +105,8 @@ pub(crate) fn check_estimate(writers: &mut dyn Writers, most: Duration, estimate
     {
         return Ok(());
     }
-    let text = format!("the task would be frozen for about {estimate:.1?}, and `max_pause` is {most:?}");
+    let pause = estimate + thaw_margin(most);
+    let text = format!("the task would be frozen for about {pause:.1?}, and `max_pause` is {most:?}");
     Err(Error::new(Fault::LongPause, text))
 }
 

@@ -390,6 +390,9 @@ fn writers_are_thawed_when_the_time_is_over_and_one_that_ran_spoils_the_pause() 
     assert_eq!(late.fault, Fault::LongPause);
     assert_eq!(pause::check_estimate(&mut writers, long, long).unwrap_err().fault, Fault::LongPause);
     pause::check_estimate(&mut writers, long, long / 2).unwrap();
+    // The work alone would fit, so the message must count the time for thawing too.
+    let close = pause::check_estimate(&mut writers, Duration::from_millis(400), Duration::from_millis(370));
+    assert!(close.unwrap_err().text.ends_with("about 410.0ms, and `max_pause` is 400ms"));
     pause::check_estimate(&mut At(|_| Vec::new()), long, long * 2).unwrap();
     [&first, &second].iter().for_each(|dir| fs::remove_dir(dir).unwrap());
 }
