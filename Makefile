@@ -155,6 +155,7 @@ test: test-programs
 test-slow: build test-programs
 	$(needs) fresh
 	$(needs) ship
+	$(needs) advice
 	@filter=$$($(SKIPPED) --slow); \
 	  COVEY=$(COVEY) $(NEXTEST) --tests --profile long --run-ignored only -E "$$filter" $(NAME)
 
