@@ -98,7 +98,9 @@ def full_disk_is_freed(cell):
 
 @kind("warning/history", cause="A history file was damaged.", fix="Nothing: it is deleted, and other nodes have copies.", warnings=["node/src/observe/recording.rs: text"])
 def history_is_damaged(cell):
-    damage = f"for file in $(find {data(cell, 'h1')}/history -type f); do yes poison | head -c 6000 > $file; done"
+    history = data(cell, "h1") / "history"
+    cell.until(lambda: cell.sh(f"find {history} -name '*.db' -printf found", check=False).startswith("found"), "the first history file")
+    damage = f"for file in $(find {history} -type f); do yes poison | head -c 6000 > $file; done"
     plant_and_undo(cell, damage, r"a history file in .* was damaged", None)
 
 

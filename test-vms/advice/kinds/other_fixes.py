@@ -155,7 +155,8 @@ def reflinks(cell):
     problem = cell.expect(r"got no backup")
     problem.says("a file system with reflinks")
     cell.covey("stop db/0 --wait")
-    move = f"truncate -s 3G xfs.img && /sbin/mkfs.xfs -q xfs.img && mkdir xfs && mount -o loop xfs.img xfs && cp -a {volumes}/. xfs && mount --bind xfs {volumes}"
+    # Without `sync`, the task would still be flushing the copy when the backup begins, and could not be frozen in time.
+    move = f"truncate -s 3G xfs.img && /sbin/mkfs.xfs -q xfs.img && mkdir xfs && mount -o loop xfs.img xfs && cp -a {volumes}/. xfs && sync -f xfs && mount --bind xfs {volumes}"
     node_steps.restart(cell, script=move)
     cell.until(lambda: "covey:" not in cell.covey("restart db/0 --wait", check=False), "the task")
     backs_up(cell, problem)
