@@ -85,11 +85,13 @@ impl Executor for Program {
     }
 }
 
-/// Resets SIGPIPE, which Rust ignores, and the signal mask. Ignored and blocked signals would otherwise stay
-/// that way across execve.
+/// Resets the actions of all standard signals, and the signal mask. Ignored and blocked signals would otherwise stay
+/// that way across execve. Rust ignores SIGPIPE, and the agent may have inherited more, such as SIGHUP from `nohup`.
 pub(super) fn reset_signals() {
-    // SAFETY: resetting to the default installs no handler.
-    let _ = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
+    for standard in Signal::iterator() {
+        // SAFETY: resetting to the default installs no handler. It fails only for SIGKILL and SIGSTOP.
+        let _ = unsafe { signal(standard, SigHandler::SigDfl) };
+    }
     // This cannot fail with valid arguments.
     let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
 }

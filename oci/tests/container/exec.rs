@@ -225,6 +225,24 @@ fn hanging_up_kills_the_command_and_its_children() {
     container::remove(&task.bundle).unwrap();
 }
 
+/// An agent that was started with `nohup` ignores SIGHUP, and a shell cannot trap a signal that it inherits as ignored.
+#[testing::needs(root, tools)]
+#[test]
+fn neither_a_task_nor_a_command_inherits_an_ignored_signal() {
+    // SAFETY: ignoring a signal installs no handler.
+    unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
+    let world = World::new();
+    let task = world.program("task", &["sleep", "1000"]).start();
+    for status in ["/proc/1/status", "/proc/self/status"] {
+        let exec = Exec { args: ["grep", "SigIgn", status].map(String::from).to_vec(), ..Exec::default() };
+        let line = said(&task.bundle, &exec);
+        let ignored = u64::from_str_radix(line.trim_start_matches("SigIgn:").trim(), 16).unwrap();
+        // The C library manages the signals above 31.
+        assert_eq!(ignored & 0x7fff_ffff, 0, "{status}");
+    }
+    container::remove(&task.bundle).unwrap();
+}
+
 #[testing::needs(root, tools)]
 #[test]
 fn signals_reach_the_whole_group() {
