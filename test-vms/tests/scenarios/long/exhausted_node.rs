@@ -1,9 +1,10 @@
 //! Something without a limit has taken all ports or all disk space of a node.
 
+use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use super::hostile_tenant::{DATA, events, prepare};
+use super::hostile_tenant::{DATA, events};
 use crate::scenarios::fixture::Cell;
 
 /// Without a backoff, the node writes an event for each of its 12,000 ports.
@@ -12,6 +13,9 @@ const MAX_PORT_EVENTS: usize = 100;
 const SECRETS: usize = 16;
 /// The file system may refuse to give its last few blocks to a large file.
 const MAX_FREE_BLOCKS: u64 = 16;
+/// Takes all space in the directory `$0`, and then every block that becomes free, for as long as the file `$1` exists.
+const KEEP_FULL: &str =
+    r#"while [ -e "$1" ]; do cat /dev/zero >> "$0/zeros" 2> /dev/null; sleep 0.02; done; rm "$0/zeros""#;
 
 #[testing::needs(root, tools)]
 #[ignore = "slow: run by make long"]
@@ -52,17 +56,20 @@ fn taken_ports_cause_few_events_and_doctor_names_them() {
 fn a_placer_whose_disk_is_kept_full_stays_and_commits_changes() {
     // With a single voter, no other disk can commit a change.
     let cell = Cell::with_lab("kept-full", 1, |config| config.limits.disk_bytes = 1 << 30);
-    prepare(&cell, "h1");
-    cell.run("h1", &format!("{DATA}/fill.toml"));
+    cell.submit("h1", &cell.web_job("first", 1));
     // A full disk makes the node delete its history. The generation of a new task also shows the placer's activation.
     let activation = |job: &str| {
         let tasks = cell.wait_running("h1", job, 1, &["h1".to_owned()]);
         tasks[&0].generation[..2].to_vec()
     };
-    let before = activation("fill");
+    let before = activation("first");
 
-    cell.run_script("h1", "covey exec fill/0 -- sh -c ': > /data/go'");
-    let free_blocks = format!("stat -f -c %a {}", cell.dir("h1").join("data").display());
+    // The node would stop a task that fills its disk, so a program on the host does it.
+    let data = cell.dir("h1").join("data");
+    let mut shell = cell.exec("h1", "/bin/sh").unwrap();
+    let switch = cell.file("keep-full", "");
+    let mut filler = shell.args(["-c", KEEP_FULL]).arg(&data).arg(&switch).spawn().unwrap();
+    let free_blocks = format!("stat -f -c %a {}", data.display());
     for number in 0..SECRETS {
         cell.wait("the disk is full", || {
             let free = cell.run_script("h1", &free_blocks);
@@ -71,10 +78,8 @@ fn a_placer_whose_disk_is_kept_full_stays_and_commits_changes() {
         cell.run_script("h1", &format!("head -c 98304 /dev/urandom | base64 | covey secret set s{number}"));
     }
 
-    cell.stop("fill");
-    cell.wait("the volume is removed", || {
-        cell.covey("h1", &["volume", "rm", "fill/0", "--yes"]).map_err(|why| why.to_string())
-    });
+    fs::remove_file(&switch).unwrap();
+    assert!(filler.wait().unwrap().success());
     cell.submit("h1", &cell.web_job("web", 1));
     assert_eq!(activation("web"), before);
 }
