@@ -36,6 +36,8 @@ struct Failed {
     sent: Instant,
     /// The connection's server address, and when it was opened.
     connection: Option<(SocketAddr, Instant)>,
+    /// The status, if there was a response.
+    status: Option<u16>,
     why: String,
 }
 
@@ -68,13 +70,19 @@ fn updates_and_a_power_loss_cost_only_the_requests_on_connections_to_the_lost_ho
         |number, end: &AtomicBool| in_network(inside, || Ok(send(&client, &servers, number, end))).unwrap();
     let (outcomes, crash) = in_background(0..CLIENTS, user, || update(&cell, rounds(100)));
     let took = begun.elapsed();
-    let was_open = |request: &Failed| {
-        request.connection.is_some_and(|(at, opened)| at == dead && opened < crash.end)
-            && request.sent + Duration::from_secs(1) > crash.start
+    let is_recent = |request: &Failed| request.sent + Duration::from_secs(1) > crash.start;
+    let was_at_proxy = |request: &Failed| {
+        request.connection.is_some_and(|(at, opened)| at == dead && opened < crash.end) && is_recent(request)
     };
-    let failed = outcomes.iter().flat_map(|outcome| &outcome.failed).filter(|request| !was_open(request));
+    // Another proxy repeats such a request, unless a replaced task has used up its one repetition
+    // (PROTOCOL kept-connections).
+    let was_at_task =
+        |request: &Failed| request.status == Some(502) && request.sent < crash.end && is_recent(request);
+    let failed = outcomes.iter().flat_map(|outcome| &outcome.failed).filter(|request| !was_at_proxy(request));
+    let (at_task, failed): (Vec<_>, Vec<_>) = failed.partition(|request| was_at_task(request));
+    println!("{} requests failed with the task on {CRASHED}", at_task.len());
     let lost: Vec<String> =
-        failed.map(|request| format!("after {:.1?}: {}", request.sent - begun, request.why)).collect();
+        failed.iter().map(|request| format!("after {:.1?}: {}", request.sent - begun, request.why)).collect();
     assert!(lost.is_empty(), "{CRASHED} crashed after {:.1?}; lost: {lost:#?}", crash.start - begun);
     let requests: usize = outcomes.iter().map(|outcome| outcome.succeeded + outcome.failed.len()).sum();
     assert_rate(requests as f64 / took.as_secs_f64(), REQUESTS_PER_SECOND);
@@ -122,7 +130,9 @@ fn send(client: &Client, servers: &[SocketAddr], number: u32, end: &AtomicBool) 
                 servers.rotate_left(1);
             }
         }
-        let why = match kept.as_mut().map(|(stream, _)| request(stream, "GET /", NAME, "")) {
+        let response = kept.as_mut().map(|(stream, _)| request(stream, "GET /", NAME, ""));
+        let status = response.as_ref().and_then(|response| Some(response.as_ref().ok()?.status));
+        let why = match response {
             Some(Ok(response)) if response.status == 200 => {
                 all.succeeded += 1;
                 continue;
@@ -132,7 +142,7 @@ fn send(client: &Client, servers: &[SocketAddr], number: u32, end: &AtomicBool) 
             None => "no address accepts connections".to_owned(),
         };
         let connection = kept.take().map(|(_, opened)| (servers[0], opened));
-        all.failed.push(Failed { sent, connection, why: format!("{}: {why}", servers[0]) });
+        all.failed.push(Failed { sent, connection, status, why: format!("{}: {why}", servers[0]) });
     }
     all
 }
