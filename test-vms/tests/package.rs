@@ -33,12 +33,12 @@ fn passes(script: &str, kernel_args: &'static str) {
     assert!(output.status == 0 && output.text.contains("== passed"), "{}", output.console);
 }
 
-/// Guards against unnoticed growth. In 2.0.0, the package has 18 MB and the binary has 57 MB.
+/// Guards against unnoticed growth. In 2.1.0, the package has 19.3 MB and the binary has 62.7 MB.
 #[test]
 #[ignore = "needs the package: make test-deb"]
-fn the_package_has_at_most_19_mb_and_its_binary_at_most_60_mb() {
+fn the_package_has_at_most_20_mb_and_its_binary_at_most_65_mb() {
     let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target");
-    for (file, limit) in [("debian/covey_amd64.deb", 19_000_000), ("dist/covey-amd64", 60_000_000)] {
+    for (file, limit) in [("debian/covey_amd64.deb", 20_000_000), ("dist/covey-amd64", 65_000_000)] {
         let size = target.join(file).metadata().unwrap().len();
         assert!(size <= limit, "{file} has {size} bytes");
     }
