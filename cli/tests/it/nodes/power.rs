@@ -8,6 +8,7 @@ use std::{
 };
 
 use nix::{
+    errno::Errno,
     sys::signal::{self, Signal},
     unistd::Pid,
 };
@@ -32,7 +33,12 @@ fn after_a_power_cut_the_event_says_that_the_machine_was_off() {
     node.agent.wait().unwrap();
     for process in ["shim", "init"] {
         let pid = i32::try_from(state[process]["pid"].as_i64().unwrap()).unwrap();
-        signal::kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
+        // The container dies with its shim, so it may already be gone.
+        let killed = signal::kill(Pid::from_raw(pid), Signal::SIGKILL);
+        assert!(
+            killed.is_ok() || (process == "init" && killed == Err(Errno::ESRCH)),
+            "{process}: {killed:?}"
+        );
     }
     // Select only this run's cgroups, because other nodes on this machine may have runs with the same name.
     let config: Value = serde_json::from_slice(&fs::read(bundle.join("bundle.json")).unwrap()).unwrap();
