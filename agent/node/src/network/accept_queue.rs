@@ -1,11 +1,14 @@
-//! The accept queue: connections that the kernel has established but the program has not accepted yet. They
+//! The accept queue: connections that the kernel has answered but the program has not accepted yet. They
 //! are lost when the program stops listening.
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 
-use super::socket_table::{self, ESTABLISHED, LISTENING, Socket};
+use super::socket_table::{self, ESTABLISHED, LISTENING, SYN_RECEIVED, Socket};
 
 /// How long to wait for the queue to drain. A program with a low CPU limit accepts slowly, but it must not
 /// delay a stop indefinitely.
@@ -15,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const CONNECTIONS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The queues of a task's ports.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct AcceptQueue {
     /// A process of the task, or `None` if the task has exited.
     pub pid: Option<i32>,
@@ -24,9 +27,11 @@ pub struct AcceptQueue {
 }
 
 impl AcceptQueue {
-    /// Waits until the queues are empty, for at most `TIMEOUT`.
+    /// Waits until no handshake is under way and the queues are empty, for at most `TIMEOUT`.
     pub async fn drained(&self) {
         let end = Instant::now() + TIMEOUT;
+        // A client counts as connected before its last packet of the handshake arrives and puts it into the queue.
+        self.await_none(SYN_RECEIVED, end).await;
         while self.length() > 0 && Instant::now() < end {
             sleep(POLL_INTERVAL).await;
         }
@@ -34,8 +39,12 @@ impl AcceptQueue {
 
     /// Waits until the ports have no open connections, for at most `limit` (PROTOCOL kept-connections).
     pub async fn await_no_connections(&self, limit: Duration) {
-        let end = Instant::now() + limit;
-        while self.has_connections() && Instant::now() < end {
+        self.await_none(ESTABLISHED, Instant::now() + limit).await;
+    }
+
+    /// Waits until no connection to the ports is in this TCP state, or until `end`.
+    async fn await_none(&self, state: u8, end: Instant) {
+        while self.has_connections(state).await && Instant::now() < end {
             sleep(CONNECTIONS_INTERVAL).await;
         }
     }
@@ -46,8 +55,13 @@ impl AcceptQueue {
         listeners.filter(|socket| self.has_port(socket)).map(|socket| socket.queued).sum()
     }
 
-    fn has_connections(&self) -> bool {
-        self.tables().flatten().any(|socket| socket.state == ESTABLISHED && self.has_port(&socket))
+    async fn has_connections(&self, state: u8) -> bool {
+        let queue = self.clone();
+        let search = move || {
+            let mut sockets = queue.tables().flatten();
+            sockets.any(|socket| socket.state == state && queue.has_port(&socket))
+        };
+        spawn_blocking(search).await.unwrap_or(false)
     }
 
     fn has_port(&self, socket: &Socket) -> bool {
@@ -69,6 +83,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::net::{TcpListener, TcpStream};
 
+    use nix::{setsockopt_impl, sockopt_impl, sys::socket::setsockopt};
+
     use super::*;
 
     #[tokio::test]
@@ -85,16 +101,31 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_handshake_that_is_under_way_delays_the_stop() {
+        // With this option, the server's side of a handshake stays open until the client sends data.
+        sockopt_impl!(DeferAccept, SetOnly, libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, i32);
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        setsockopt(&server, DeferAccept, &60).unwrap();
+        let port = server.local_addr().unwrap().port();
+        let queue = AcceptQueue { pid: i32::try_from(std::process::id()).ok(), ports: vec![port] };
+        let _client = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        assert_eq!(queue.length(), 0);
+        let begun = Instant::now();
+        queue.drained().await;
+        assert!(begun.elapsed() >= TIMEOUT);
+    }
+
+    #[tokio::test]
     async fn an_accepted_connection_counts_until_its_client_closes_it() {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = server.local_addr().unwrap().port();
         let queue = AcceptQueue { pid: i32::try_from(std::process::id()).ok(), ports: vec![port] };
-        assert!(!queue.has_connections());
+        assert!(!queue.has_connections(ESTABLISHED).await);
         let client = TcpStream::connect(("127.0.0.1", port)).unwrap();
         let _accepted = server.accept().unwrap();
-        assert!(queue.has_connections());
+        assert!(queue.has_connections(ESTABLISHED).await);
         drop(client);
         queue.await_no_connections(Duration::from_secs(60)).await;
-        assert!(!queue.has_connections());
+        assert!(!queue.has_connections(ESTABLISHED).await);
     }
 }

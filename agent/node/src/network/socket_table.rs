@@ -7,6 +7,7 @@ use std::{
 };
 
 pub(crate) const ESTABLISHED: u8 = 0x01;
+pub(crate) const SYN_RECEIVED: u8 = 0x03;
 pub(crate) const UDP_UNCONNECTED: u8 = 0x07;
 pub(crate) const CLOSE_WAIT: u8 = 0x08;
 pub(crate) const LISTENING: u8 = 0x0A;
