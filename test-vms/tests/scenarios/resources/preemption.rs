@@ -27,12 +27,31 @@ grace = "{GRACE}"
     cell.file(&format!("{name}.toml"), &text)
 }
 
+/// Creates a cell in which h1 is the only voter, and so remains the placer.
+///
+/// Only the placer remembers why a pending task has ended. With several voters, a busy machine can cause an
+/// election, after which that reason is only in the history.
+fn cell_with_one_voter() -> Cell {
+    let cell = Cell::with_memory("preempt", 1, 1 << 30);
+    for number in 2..=HOSTS {
+        let host = format!("h{number}");
+        cell.add_host(&host).unwrap();
+        let token = cell.covey("h1", &["token", "--role", "worker"]).unwrap();
+        cell.start_and_join(&host, "h1", token.trim()).unwrap();
+    }
+    cell.wait_for_nodes("h1", "all nodes report their capacity".to_owned(), |nodes| {
+        nodes.iter().filter(|node| node["capacity"]["memory_bytes"].as_u64() > Some(0)).count() == HOSTS
+    })
+    .unwrap();
+    cell
+}
+
 /// The hosts are full of free and low-priority batch tasks. A higher-priority batch job preempts the free
 /// tasks, production preempts nothing, and the victims run again when there is room.
 #[testing::needs(root, tools)]
 #[test]
 fn a_higher_priority_preempts_and_the_victims_run_again() {
-    let cell = Cell::with_memory("preempt", HOSTS as u32, 1 << 30);
+    let cell = cell_with_one_voter();
     let all = cell.others(&[]);
     // Two tasks fill a host.
     let memory = cell.nodes("h1").unwrap()[0]["capacity"]["memory_bytes"].as_u64().unwrap() * 2 / 5;
@@ -51,15 +70,15 @@ fn a_higher_priority_preempts_and_the_victims_run_again() {
     cell.run_script(&free[&0].node, &format!("kill -STOP {}", free[&0].pid));
 
     let high = start("high", "batch", 150);
-    cell.wait_tasks("h2", "free", "all pending", |tasks| tasks.iter().all(|task| task.state == "pending"));
-    let shown = cell.covey("h2", &["job", "free"]).unwrap();
-    let events = cell.covey("h2", &["events", "--job", "free"]).unwrap();
+    cell.wait_tasks("h1", "free", "all pending", |tasks| tasks.iter().all(|task| task.state == "pending"));
+    let shown = cell.covey("h1", &["job", "free"]).unwrap();
+    let events = cell.covey("h1", &["events", "--job", "free"]).unwrap();
     println!("{shown}{events}");
     assert!(shown.contains("preempted tasks: 5 by "), "{shown}");
-    let task = cell.json("h2", &["task", "free/0"]).unwrap();
+    let task = cell.json("h1", &["task", "free/0"]).unwrap();
     assert_eq!(task["exit"]["cause"], "preempted", "{task}");
     assert!(task["reason"].as_str().unwrap().contains("(priority 150 over 50); memory: needs"), "{task}");
-    let events = cell.json("h2", &["events", "--job", "free"]).unwrap().to_string();
+    let events = cell.json("h1", &["events", "--job", "free"]).unwrap().to_string();
     assert_eq!(events.matches("(priority 150 over 50), which is short of memory").count(), HOSTS, "{events}");
 
     start("prod", "production", 250);
