@@ -443,11 +443,23 @@ def no_store(cell):
     cell.expect_gone(problem)
 
 
+def advance_clock_until_reported(cell, text):
+    """Skips periods of a schedule until `cell doctor` says `text`. One jump may come before the node has noticed the schedule."""
+    shifts = itertools.count(700, 700)
+
+    def is_reported():
+        cell.lab("clock", "h1", next(shifts))
+        time.sleep(3)
+        return text in cell.covey("cell doctor", check=False)
+
+    cell.until(is_reported, f"the {text} to fail")
+
+
 @kind("backup/failed", cause="A scheduled backup has failed.", fix="The job's events say why. Remove the cause, and run `covey volume backup`.")
 def backup_failed(cell):
     set_store(cell)
     cell.run(db(top='before_backup = ["cat", "/data/notes"]\nbackup = { schedule = "@every 10m" }'), wait=True)
-    cell.lab("clock h1 700")
+    advance_clock_until_reported(cell, "scheduled backup")
     problem = cell.expect(r"the scheduled backup of root/db/0 on h1 has failed", "doctor")
     shows(cell, in_sentence(problem, r"covey report events \S+"), "covey", "/data/notes")
     add_note(cell, "first")
@@ -461,14 +473,7 @@ def snapshot_failed(cell):
     store = cell.directory / "store"
     store.rename(cell.directory / "away")
     cell.covey("cell snapshot schedule '@every 10m'")
-    shifts = itertools.count(700, 700)
-
-    def is_due():
-        cell.lab("clock", "h1", next(shifts))
-        time.sleep(3)
-        return "scheduled snapshot" in cell.covey("cell doctor", check=False)
-
-    cell.until(is_due, "the snapshot to be due")
+    advance_clock_until_reported(cell, "scheduled snapshot")
     problem = cell.expect(r"the scheduled snapshot of the cell on h1 has failed", "doctor")
     (cell.directory / "away").rename(store)
     cell.follow(in_sentence(problem, r"covey cell snapshot save \S+"), "covey")
