@@ -69,6 +69,13 @@ impl Task {
         self.is_strict() && !self.lease.has_ended && (waits || self.has_processes())
     }
 
+    /// Returns whether the copy asks for its lease. It also does so in the backoff after its run, because the
+    /// placer takes a copy that stops asking for lost (PROTOCOL lease-end).
+    fn asks_for_lease(&self) -> bool {
+        let is_in_backoff = self.has_used_its_start() && self.state_now() == State::Starting;
+        self.needs_lease() || (is_in_backoff && self.lease.granted.is_some() && !self.lease.has_ended)
+    }
+
     fn kill_at(&self) -> Option<u64> {
         self.lease.granted.filter(|_| !self.lease.has_ended && self.has_processes()).map(|(_, at)| at)
     }
@@ -110,12 +117,12 @@ impl NodeCore {
         let mut requests = Vec::new();
         for (copy, task) in self.tasks.iter_mut().filter(|_| self.session.is_some()) {
             if let Some(lease_ms) = task.record.spec.lease_ms
-                && task.needs_lease()
+                && task.asks_for_lease()
                 && task.lease.ask_at <= asked_ms
             {
                 task.lease.ask_at = asked_ms + lease_ms / RENEWALS_PER_LEASE;
                 let CopyId { key, generation } = *copy;
-                let is_renewal = task.run.is_some();
+                let is_renewal = task.run.is_some() || task.has_used_its_start();
                 requests.push(LeaseRequest { key, generation, lease_ms, asked_ms, is_renewal });
             }
         }
@@ -124,7 +131,7 @@ impl NodeCore {
 
     /// Monotonic time of the next request, or of SIGKILL.
     pub(crate) fn lease_due(&self, task: &Task) -> Option<u64> {
-        let ask_at = (task.needs_lease() && self.session.is_some()).then_some(task.lease.ask_at);
+        let ask_at = (task.asks_for_lease() && self.session.is_some()).then_some(task.lease.ask_at);
         ask_at.into_iter().chain(task.kill_at()).min()
     }
 
