@@ -41,7 +41,7 @@ pub(crate) struct History {
     suspended_at: Option<Instant>,
     pub(crate) pressure: Pressure,
     /// When the node last closed a connection to free the proxy's memory.
-    pub(crate) shed_at: Option<Instant>,
+    shed_at: Option<Instant>,
 }
 
 impl History {
@@ -75,6 +75,14 @@ impl History {
             self.suspended_at = None;
         }
         suspends
+    }
+
+    /// Records that the node has closed a connection of a proxy whose connection limit is `limit`. A proxy that is
+    /// being replaced by one with another limit does not count, because it says nothing about its successor.
+    pub(crate) fn record_shedding(&mut self, limit: u32, now: Instant) {
+        if self.limit == limit {
+            self.shed_at = Some(now);
+        }
     }
 
     /// Whether a connection has just been refused for lack of room.
@@ -119,5 +127,18 @@ mod tests {
         assert!(!history.observe(100, refused(2), now, || 100));
         assert_eq!(history.overload(now), Some(ProxyOverload { limit: 100, is_full: true, has_shed: false }));
         assert_eq!(history.overload(now + OVERLOAD_LIFETIME), None);
+    }
+
+    #[test]
+    fn a_larger_proxy_is_not_blamed_for_the_shedding_of_its_predecessor() {
+        let now = Instant::now();
+        let mut history = History::default();
+        history.observe(100, Admission::default(), now, || 3);
+        history.record_shedding(100, now);
+        assert_eq!(history.overload(now), Some(ProxyOverload { limit: 100, is_full: false, has_shed: true }));
+
+        history.observe(400, Admission::default(), now, || 3);
+        history.record_shedding(100, now);
+        assert_eq!(history.overload(now), None);
     }
 }

@@ -132,7 +132,7 @@ impl Containers {
             visit_connections(pid, &PORTS, |peer, socket| {
                 if victims.contains(&peer.ip()) {
                     match reset_connection(socket) {
-                        Ok(()) => locked(history).shed_at = Some(Instant::now()),
+                        Ok(()) => locked(history).record_shedding(run.budget.total, Instant::now()),
                         Err(error) => result = Err(error),
                     }
                 }
