@@ -347,10 +347,11 @@ impl DesiredJob {
         let update = self.record.open_update()?;
         // While the update is halted, tasks that start use the old version. They also do while it is paused
         // before any new task has passed its watch. Otherwise, nothing would withdraw a lost index, and it
-        // would stay down until the update resumes.
+        // would stay down until the update resumes. Neither applies if the old version may be unable to read
+        // the data (PROTOCOL no-downgrade).
         let starts_old = match update.state {
-            UpdateState::Halted => true,
-            UpdateState::Paused => self.is_first_stage(update),
+            UpdateState::Halted => !self.record.has_converted_data(),
+            UpdateState::Paused => self.is_first_stage(update) && !update.may_convert_data,
             _ => false,
         };
         self.settled.as_ref().filter(|_| starts_old || !update.released.contains(&index))

@@ -340,6 +340,13 @@ impl JobRecord {
                 && !self.stopped
         })
     }
+
+    /// Whether a task has been ready on a new image that may have converted its data, and the update is still open. The indexes
+    /// that it has released must not start the old version again (PROTOCOL no-downgrade).
+    pub fn has_converted_data(&self) -> bool {
+        self.open_update()
+            .is_some_and(|update| update.may_convert_data && self.ready_version == Some(update.to))
+    }
 }
 
 impl Ledger {

@@ -273,7 +273,10 @@ impl JobRecord {
         let count = self.count();
         self.stopped_indexes.retain(|index| *index < count);
         self.finished_runs.retain(|index, _| *index < count);
-        if let Some(update) = self.update.as_mut() {
+        // The volumes of those indexes remain, and only the new version may be able to read them.
+        if !self.has_converted_data()
+            && let Some(update) = self.update.as_mut()
+        {
             update.released.retain(|index| *index < count);
         }
         if !self.is_system() {

@@ -7,7 +7,7 @@ use model::ids::{JobKey, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{JobRecord, Ledger};
+use crate::{JobRecord, Ledger, Update};
 
 /// Bounds the list that a new job inherits. Volumes with a higher index cannot be those of a system job, since no cell is that large.
 const MAX_INHERITED_INDEXES: u32 = 20_000;
@@ -84,8 +84,9 @@ impl JobRecord {
         let mut new = changes.clone();
         for (index, (id, used)) in (0..).zip(&mut self.nodes.list) {
             *used = new.remove(id).unwrap_or(*used);
-            if let Some(update) =
-                self.update.as_mut().filter(|update| update.stage == 0 && *used != NodeUse::Active)
+            let may_return = |update: &&mut Update| update.stage == 0 && !update.may_convert_data;
+            if *used != NodeUse::Active
+                && let Some(update) = self.update.as_mut().filter(may_return)
             {
                 // Another index takes its place in the stage, so this one comes back with the old version.
                 update.released.remove(&index);

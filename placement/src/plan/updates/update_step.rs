@@ -418,11 +418,12 @@ fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, UpdateCause>) -> Opt
     let concerned: Vec<&Seen<'_>> = staged().filter(on_label).collect();
     // Withdraw an index if no node with the stage's label has room for it, or if its copy was lost before the
     // new version had passed. It comes back with the old version, and another index takes its place in the
-    // stage.
+    // stage. An index that may have converted its data stays released (PROTOCOL no-downgrade).
     let outside = |task: &&Seen<'_>| {
         let pending = plan.pending.get(&wanted.task(task.index));
         let returns = |why: &Obstacle| matches!(why.reason, Infeasible::OtherStage | Infeasible::Untried);
         task.is_released
+            && !update.may_convert_data
             && task.copy.is_none()
             && pending.is_some_and(|pending| pending.obstacles.iter().any(returns))
     };

@@ -178,7 +178,7 @@ fn a_task_that_was_stopped_in_the_first_stage_returns_as_the_old_version() {
 
 /// Simulates a reboot of the machine with the only copy of this version. Returns whether there was such a
 /// copy.
-fn reboot(world: &mut World, version: u64) -> bool {
+pub(super) fn reboot(world: &mut World, version: u64) -> bool {
     world.view.nodes.values_mut().any(|node| {
         let copy = node.tasks.values_mut().find(|copy| copy.version.number == version && !copy.watched);
         let Some(copy) = copy else { return false };

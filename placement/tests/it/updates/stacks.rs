@@ -1,10 +1,11 @@
 //! Updates in a stack: members take turns, and an update that takes a service down ends early.
 
-use ledger::{Command, UpdateState, level::LEVEL_2_1};
-use model::task::Report;
+use ledger::{Command, Expect, NodeUse, UpdateState, UpdateVerb, level::LEVEL_2_1};
+use model::{ids::NodeId, task::Report};
+use placement::plan::Plan;
 use serde_json::{Value, json};
 
-use super::{record, update, versions, watch};
+use super::{control, protection::reboot, record, update, versions, watch};
 use crate::world::{World, job, three};
 
 const MEMBERS: [&str; 3] = ["zoo1", "zoo2", "zoo3"];
@@ -39,6 +40,33 @@ fn running(keys: Value) -> World {
     world.submit("me", "web", keys);
     world.settle();
     world
+}
+
+/// Marks the update of `web` as the ledger marks one that gives a database a new image.
+fn mark_as_converting(world: &mut World) {
+    let stored = world.ledger.jobs.get_mut(&job("me", "web")).unwrap();
+    std::sync::Arc::make_mut(stored).update.as_mut().unwrap().may_convert_data = true;
+}
+
+/// A cell in which version 2 of `web` is ready, may have converted its data, and has not passed its watch yet.
+fn converted() -> World {
+    let mut world = running(server("1"));
+    world.submit("me", "web", server("2"));
+    mark_as_converting(&mut world);
+    world.settle();
+    assert_eq!((update(&world).0, versions(&world)), (UpdateState::Moving, vec![2]));
+    world
+}
+
+/// Lets the cell settle, and returns the version of each task that was started on the way.
+fn started_versions(world: &mut World) -> Vec<u64> {
+    let mut started = Vec::new();
+    for _ in 0..20 {
+        let plan = world.plan();
+        started.extend(plan.offers.iter().map(|offer| offer.version.number));
+        world.obey(&plan);
+    }
+    started
 }
 
 fn task<'a>(world: &'a mut World, name: &str) -> &'a mut Report {
@@ -127,8 +155,7 @@ fn a_service_that_may_convert_its_data_has_until_the_deadline() {
     let mut keys = server("2");
     keys["task.health"] = json!({"command": ["/check"]});
     world.submit("me", "web", keys);
-    let stored = world.ledger.jobs.get_mut(&job("me", "web")).unwrap();
-    std::sync::Arc::make_mut(stored).update.as_mut().unwrap().may_convert_data = true;
+    mark_as_converting(&mut world);
     world.settle_without_offers();
     let spec = world.intent().jobs[&job("me", "web")].spec(0).unwrap();
     assert_eq!(spec.health.unwrap().start_ms, 600_000);
@@ -142,4 +169,52 @@ fn a_service_that_may_convert_its_data_has_until_the_deadline() {
     world.obey(&plan);
     let reason = record(&world).update.as_ref().unwrap().reason_text().unwrap();
     assert!(reason.contains("`start_period`"), "{reason}");
+}
+
+#[test]
+fn converted_data_does_not_get_the_old_version_after_a_reboot() {
+    let mut world = converted();
+    assert!(reboot(&mut world, 2));
+    let losses = world.plan();
+    world.obey(&losses);
+    // The ledger may apply the next steps before the copy has ended.
+    let steps = world.plan().steps;
+    world.obey(&Plan { steps, ..Plan::default() });
+    assert_eq!(update(&world).2, [0]);
+    assert_eq!(started_versions(&mut world), [2]);
+}
+
+#[test]
+fn converted_data_does_not_get_the_old_version_while_the_update_is_paused_or_halted() {
+    let mut paused = converted();
+    control(&mut paused, UpdateVerb::Pause).unwrap();
+
+    let mut halted = converted();
+    let stored = halted.ledger.jobs.get_mut(&job("me", "web")).unwrap();
+    std::sync::Arc::make_mut(stored).update.as_mut().unwrap().state = UpdateState::Halted;
+
+    let started = [paused, halted].map(|mut world| {
+        assert!(reboot(&mut world, 2));
+        started_versions(&mut world)
+    });
+    assert_eq!(started, [[2], [2]]);
+}
+
+#[test]
+fn converted_data_does_not_get_the_old_version_after_scaling_down_and_up() {
+    let mut world = converted();
+    for count in [0, 1] {
+        world.entry(Command::Scale { job: job("me", "web"), count, expect: Expect::Any });
+        assert!(!started_versions(&mut world).contains(&1));
+    }
+    assert_eq!(versions(&world), [2]);
+}
+
+#[test]
+fn converted_data_does_not_get_the_old_version_when_the_node_of_a_system_job_returns() {
+    let mut record = record(&converted()).clone();
+    for used in [NodeUse::Active, NodeUse::Suspended, NodeUse::Active] {
+        record.change_nodes(&[(NodeId(1), used)].into(), |_| true);
+    }
+    assert!(record.open_update().unwrap().released.contains(&0));
 }
