@@ -6,6 +6,7 @@ import time
 
 from catalogue import kind
 from cell import IDLE
+from kinds.node_steps import wait_alive
 from kinds.tasks import in_sentence, job, shell, shows
 
 PLAIN = '{ name = "data", path = "/data" }'
@@ -288,6 +289,8 @@ def revert_primary(cell, backup=False):
     wait_recorded(cell, primary)
     cell.lab("crash", secondary)
     cell.lab("revert", primary)
+    # A placer that has not noticed the crash would promote the secondary, and then wait for that copy instead.
+    wait_alive(cell, 1)
     cell.lab("boot", primary)
     return secondary, cell.expect(r"was reverted to an older state")
 

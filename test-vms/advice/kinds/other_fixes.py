@@ -93,7 +93,8 @@ def grant_capability(cell):
 
     cell.lab("kill h1")
     options = f"--data {data.data_of(cell, 'h1')} --listen {node_steps.address('h1')}:7411"
-    agent = cell.spawn(f"exec setpriv --bounding-set -sys_resource covey node agent {options}")
+    # The shell stays. An agent that is alone in the cgroup of the lab's commands takes it over, and no command could enter it again.
+    agent = cell.spawn(f"setpriv --bounding-set -sys_resource covey node agent {options} & wait")
     node_steps.wait_alive(cell, 2)
     cell.run(database("32MiB"), wait=True, timeout=120)
     data.wait_mirror(cell, "in_sync")
@@ -149,9 +150,13 @@ def reflinks(cell):
     script = "[ -e /data/ready ] || yes | head -c 1000000000 > /data/big; sync /data/big; touch /data/ready; while sleep 0.02; do echo >> /data/big; done"
     volumes = f"{data.data_of(cell, 'h1')}/volumes"
     data.set_store(cell)
-    cell.run(job(f"{shell(script)}\nvolumes = [{data.PLAIN}]", 'backup = { max_pause = "400ms" }', "db"), wait=True)
+    cell.run(job(f"{shell(script)}\nvolumes = [{data.PLAIN}]", name="db"), wait=True)
     cell.until(lambda: "ready" in cell.sh(f"ls {volumes}/root/db/0/data"), "the large file", 120)
-    cell.covey("volume backup db/0", check=False)
+    # How long the copy takes depends on the machine.
+    for max_pause in "400ms", "200ms", "100ms":
+        cell.covey(f"set db backup.max_pause={max_pause}")
+        if "max_pause" in cell.covey("volume backup db/0", check=False):
+            break
     problem = cell.expect(r"got no backup")
     problem.says("a file system with reflinks")
     cell.covey("stop db/0 --wait")
