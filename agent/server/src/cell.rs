@@ -74,7 +74,12 @@ impl ChangeHandler for calls::SetCell {
         {
             *name = format!("{}/{name}", cx.by());
         }
-        settings::set(cx, Command::Set { lost_after_ms, range, node_loss, domains, images, logs }).await
+        let command = Command::Set { lost_after_ms, range, node_loss, domains, images, logs };
+        let cell = settings::set(cx, command).await?;
+        if range.is_some() {
+            settings::wait_for_blocks(cx).await;
+        }
+        Ok(cell)
     }
 }
 

@@ -1,14 +1,21 @@
 //! Describes the cell, and changes its settings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use agent_core::network::domains::sources::site_root;
 use agent_member::journal::of_cell;
 use api::documents::cell::{Cell, CellSettings};
 use ledger::{Command, DomainSettings, Ledger, LogSettings};
 use model::ids::NodeId;
+use tokio::time::timeout;
 
 use crate::request::{connection::Decided, context::Context};
+
+/// How long a change of the range waits for the nodes' new blocks. They usually take less than a second.
+const BLOCKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `covey cell show`.
 pub(crate) fn describe(ledger: &Ledger, voters: &BTreeSet<NodeId>) -> Cell {
@@ -62,6 +69,17 @@ pub(crate) async fn set(cx: &Context<'_>, command: Command) -> Decided<Cell> {
     }
     let cell = describe(&cx.ledger(), &cx.cell.ledger.voters());
     Ok(Cell { changed: Some(changed), ..cell })
+}
+
+/// Waits until each live node has a block in the new range. A task that restarts before then keeps its old address.
+pub(super) async fn wait_for_blocks(cx: &Context<'_>) {
+    let all_have_blocks = || {
+        let ledger = cx.ledger();
+        let mut live = ledger.roster.iter().filter(|(node, _)| cx.cell.peers.is_alive(**node));
+        live.all(|(_, member)| !member.network.blocks.active.is_empty())
+    };
+    // The range has changed in any case, and `covey cell show` lists the earlier one for as long as tasks use it.
+    let _ = timeout(BLOCKS_TIMEOUT, cx.cell.wait_until(all_have_blocks)).await;
 }
 
 /// The values of the settings, by name.

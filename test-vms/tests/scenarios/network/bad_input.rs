@@ -60,6 +60,19 @@ fn a_route_that_overlaps_the_range_is_named_and_another_range_fixes_it() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn a_task_that_restarts_right_after_a_change_of_the_range_gets_a_new_address() {
+    let cell = Cell::with_namespaces("new-range", 1);
+    cell.run("h1", &server_job(&cell, "web", "node=h1", ""));
+    // The placer pauses after it has assigned blocks, so the later changes are the ones that have to wait for it.
+    for second in 200..206 {
+        let script = format!("covey cell set range=10.{second}.0.0/16; covey restart web --wait");
+        cell.run_script("h1", &script);
+        assert_eq!(task_of(&cell, "web").address.unwrap().octets()[..2], [10, second]);
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn an_unknown_owner_in_allow_is_rejected() {
     let cell = Cell::new("allow-unknown", 1);
     let file = server_job(&cell, "db", "node=h1", "allow = ['bobb']");
