@@ -290,6 +290,8 @@ fmt: $(NPM_STAMP)
 # The same checks as in .ci/run. Building the page checks its types.
 lint: page
 	$(needs) build
+	$(needs) lint
+	.ci/lint
 	$(NPM) run --silent lint
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets --quiet -- -D warnings
