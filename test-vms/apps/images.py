@@ -59,7 +59,11 @@ RECIPES = {
     "postgres": Recipe(
         tag="postgres:15",
         packages="postgresql-15 gosu",
-        setup="pg_dropcluster 15 main; install -d -o postgres -g postgres -m 1777 /var/lib/postgresql/data",
+        setup="""
+            pg_dropcluster 15 main
+            install -d -o postgres -g postgres -m 1777 /var/lib/postgresql/data
+            mkdir /docker-entrypoint-initdb.d
+        """,
         config={
             "Cmd": ["postgres"],
             "Env": [PATH, "PGDATA=/var/lib/postgresql/data", "LANG=C.UTF-8"],
@@ -112,8 +116,27 @@ RECIPES = {
             rm -r /var/lib/mysql
             install -d -o mysql -g mysql /var/lib/mysql /run/mysqld
             sed -i 's/^bind-address.*/skip-name-resolve/' /etc/mysql/mariadb.conf.d/50-server.cnf
+            mkdir /docker-entrypoint-initdb.d
         """,
+        copy={"usr/local/bin/healthcheck.sh": HERE / "images/mariadb-healthcheck.sh"},
         config={"Cmd": ["mariadbd"], "ExposedPorts": {"3306/tcp": {}}, "Volumes": {"/var/lib/mysql": {}}},
+    ),
+    "rabbitmq": Recipe(
+        tag="rabbitmq:3",
+        packages="rabbitmq-server gosu",
+        # The official image has no cookie, so the first Erlang program to start creates it in HOME.
+        setup=r"""
+            rm -r /var/lib/rabbitmq
+            install -d -o rabbitmq -g rabbitmq -m 1777 /var/lib/rabbitmq
+            printf '%s\n' 'loopback_users.guest = false' 'log.console = true' > /etc/rabbitmq/rabbitmq.conf
+        """,
+        config={
+            "Cmd": ["rabbitmq-server"],
+            # Debian's wrappers in /usr/sbin switch to the user rabbitmq. In the official image, a health check stays root.
+            "Env": ["PATH=/usr/lib/rabbitmq/bin:/usr/local/bin:/usr/sbin:/usr/bin", "HOME=/var/lib/rabbitmq", "LANG=C.UTF-8"],
+            "ExposedPorts": {"4369/tcp": {}, "5672/tcp": {}, "25672/tcp": {}},
+            "Volumes": {"/var/lib/rabbitmq": {}},
+        },
     ),
     "wordpress": Recipe(
         tag="wordpress:6-fpm",
