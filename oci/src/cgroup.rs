@@ -185,6 +185,10 @@ pub struct Limits {
     /// Whether the run is in the idle CPU class, and only gets CPU time that no other run in its band needs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub yields: bool,
+    /// Whether the OOM killer ends only the process that it has chosen, and not the whole container. cgroup v1 always
+    /// works in this way.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub oom_kills_one: bool,
 }
 
 /// Where the cgroups of one run are.

@@ -40,6 +40,26 @@ find /sys/fs/cgroup -type d | sort > /tmp/before
 
 const BANDS: &str = include_str!("cgroup_v2/bands.sh");
 
+const COMPOSE: &str = r#"
+cat > compose.yaml <<'END'
+name: shop
+services:
+  db: { image: "hello:1", command: [/hello, --listen, ":80"], mem_limit: 64m, restart: always }
+END
+covey up --wait --timeout 240s >/dev/null 2>&1 || give_up "the stack does not run"
+section "before the dump"; covey task shop-db/0 --json; echo
+covey exec shop-db -- /hello --listen :81 >/dev/null 2>&1 </dev/null &
+dump=$!
+address=$(covey task shop-db/0 --json | sed -n 's/.*"address": *"\([0-9.]*\).*/\1/p' | head -1)
+until wget -qO- "http://$address:81/healthz" >/dev/null 2>&1; do kill -0 $dump || give_up "no dump"; sleep 1; done
+wget -qO- "http://$address:81/alloc?mib=256" 2>/dev/null
+wait $dump
+section "dump ended"; echo $?
+section "database answers"; wget -qO- "http://$address/healthz"; echo
+section "after the dump"; covey task shop-db/0 --json; echo
+exit 0
+"#;
+
 const LIMITED: &str = r#"
 cat > limited.toml <<'END'
 name = "limited"
@@ -122,6 +142,17 @@ fn bands_and_a_limited_container_on_pure_cgroup_v2() {
     let seen = run_in_machine(&[BANDS, LIMITED]);
     bands(&seen);
     limited(&seen);
+}
+
+#[test]
+#[ignore = "slow: run by make long"]
+fn a_process_of_a_compose_service_runs_out_of_memory_alone() {
+    let seen = run_in_machine(&[COMPOSE]);
+    assert_eq!(seen["dump ended"], "137");
+    assert_eq!(seen["database answers"], "ok");
+    let task = |section: &str| serde_json::from_str::<Value>(&seen[section]).unwrap();
+    assert!(task("before the dump")["pid"].is_u64());
+    assert_eq!(task("after the dump")["pid"], task("before the dump")["pid"]);
 }
 
 /// Starts an agent in a virtual machine and runs these scripts. Returns the sections of their output.

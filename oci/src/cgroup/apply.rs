@@ -23,6 +23,9 @@ impl Placement {
             set_cpu_quota(&hierarchy, limits.cpu_milli.filter(|_| !self.is_in_group()))?;
         }
         if let Some(hierarchy) = self.controller_dir("memory") {
+            if let Hierarchy::V2(dir) = &hierarchy {
+                write_if_exists(&dir.join("memory.oom.group"), if limits.oom_kills_one { "0" } else { "1" })?;
+            }
             set_memory_limit(&hierarchy, limits.memory_bytes)?;
             if self.band.is_prod() {
                 set_memory_low(&hierarchy, limits.memory_request_bytes.or(limits.memory_bytes))?;
@@ -127,8 +130,6 @@ fn set_memory_limit(hierarchy: &Hierarchy, bytes: Option<u64>) -> Result<(), Err
             if swap_counts { map_memory_too_small(write(&with_swap, &text), bytes) } else { Ok(()) }
         }
         Hierarchy::V2(dir) => {
-            // Kill the whole container, not one of its processes. Since Linux 4.19.
-            write_if_exists(&dir.join("memory.oom.group"), "1")?;
             write_if_exists(&dir.join("memory.swap.max"), if bytes.is_some() { "0" } else { "max" })?;
             if let Some(limit) = bytes {
                 reclaim_to(dir, limit)?;

@@ -415,6 +415,8 @@ pub(super) fn limits(containers: &Containers, spec: &TaskSpec) -> Limits {
         pids: spec.ceilings.is_none().then(|| max_processes(spec)),
         io: IoLimits { iops: io.iops, bandwidth: io.bandwidth, disk },
         yields: band.is_prod() && container.class == Some(Class::Batch),
+        // Images expect Docker's behaviour: a database must survive a `pg_dump` that runs out of memory beside it.
+        oom_kills_one: container.stack.is_some(),
     }
 }
 
