@@ -1,7 +1,10 @@
 //! Malicious layers that must be refused, each with its error message. A sentinel beside the layer's directory shows
 //! that nothing outside was changed.
 
-use std::fs;
+use std::{
+    fs,
+    os::unix::fs::{FileTypeExt as _, MetadataExt as _},
+};
 
 use oci_image::layers::Limits;
 use tar::EntryType::{self, Block, Char, Fifo, GNULongLink, GNULongName, GNUSparse, Link, Regular, XHeader};
@@ -35,12 +38,8 @@ fn paths() -> Vec<Case> {
         ),
         (t().dir("a/.."), r#", entry "a/..": the path contains `..`, which could escape the layer"#),
         (
-            t().file("/etc/out", "x"),
-            r#", entry "/etc/out": the path is absolute: paths in a layer are relative to its root"#,
-        ),
-        (
-            t().pax(&[("path", b"/etc/out")]).file("a", "x"),
-            r#", entry "/etc/out": the path is absolute: paths in a layer are relative to its root"#,
+            t().pax(&[("path", b"/../out")]).file("a", "x"),
+            r#", entry "/../out": the path contains `..`, which could escape the layer"#,
         ),
         (
             t().long(GNULongName, b"../out").file("a", "x"),
@@ -146,26 +145,6 @@ fn special_entries() -> Vec<Case> {
         (t().file(".wh..", ""), r#", entry ".wh..": whiteout of ".", which is not a valid name"#),
         (t().file("a/.wh...", ""), r#", entry "a/.wh...": whiteout of "..", which is not a valid name"#),
         (t().file(".wh.", ""), r#", entry ".wh.": whiteout of "", which is not a valid name"#),
-        (
-            t().special(Char, "dev/mem", 1, 1),
-            r#", entry "dev/mem": character device 1:1: images may not contain device nodes"#,
-        ),
-        (
-            t().special(Char, "hidden", 0, 0),
-            r#", entry "hidden": character device 0:0: images may not contain device nodes"#,
-        ),
-        (
-            t().special(Block, "dev/sda", 8, 0),
-            r#", entry "dev/sda": block device 8:0: images may not contain device nodes"#,
-        ),
-        (
-            t().pax(&[("SCHILY.xattr.trusted.overlay.redirect", b"/etc")]).dir("d"),
-            r#", entry "d": extended attribute "trusted.overlay.redirect" belongs to overlayfs: a layer may not set it"#,
-        ),
-        (
-            t().pax(&[("SCHILY.xattr.user.overlay.opaque", b"y")]).dir("d"),
-            r#", entry "d": extended attribute "user.overlay.opaque" belongs to overlayfs: a layer may not set it"#,
-        ),
         (
             t().pax(&[("uid", b"4294967295")]).file("f", ""),
             r#", entry "f": the owner 4294967295 is not a valid user or group id"#,
@@ -301,22 +280,58 @@ fn names_and_attributes_longer_than_the_filesystem_takes() {
 
 #[testing::needs(root)]
 #[test]
-fn a_layer_below_with_a_link_in_the_way() {
+fn an_implied_directory_hides_a_link_of_the_layer_below() {
     let dir = tempfile::tempdir().unwrap();
+    let outside = tempfile::tempdir().unwrap();
     let limits = Limits::default();
-    let base = unpack(dir.path(), &Tar::default().symlink("lib", "usr/lib").bytes(), &[], &limits).unwrap();
-    let above = Tar::default().file("lib/f", "x").bytes();
-    let error = unpack(dir.path(), &above, &[base], &limits).unwrap_err().to_string();
-    assert!(error.ends_with(r#"entry "lib/f": the path passes through the symbolic link "lib""#), "{error}");
+    let link = Tar::default().symlink("lib", outside.path().to_str().unwrap());
+    let base = unpack(dir.path(), &link.bytes(), &[], &limits).unwrap();
+    let layer = unpack(dir.path(), &Tar::default().file("lib/f", "x").bytes(), &[base], &limits).unwrap();
+    assert!(layer.join("lib").symlink_metadata().unwrap().is_dir());
+    assert_eq!(fs::read_to_string(layer.join("lib/f")).unwrap(), "x");
+    assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 }
 
 #[testing::needs(root)]
 #[test]
-fn usual_devices_are_left_out_and_an_absolute_hard_link_stays_in_the_layer() {
+fn absolute_paths_stay_in_the_layer() {
     let dir = tempfile::tempdir().unwrap();
-    let devices = Tar::default().dir("dev").special(Char, "dev/null", 1, 3).special(Char, "./dev/ptmx", 5, 2);
-    let tar = devices.file("etc/passwd", "of the layer").hard_link("f", "/etc/passwd");
+    let outside = tempfile::tempdir().unwrap();
+    let path = format!("{}/app", outside.path().display());
+    let tar = Tar::default().dir("/nix").file(&path, "of the layer").hard_link("/nix/f", &path);
+    let layer = unpack(dir.path(), &tar.bytes(), &[], &Limits::default()).unwrap();
+    for name in [&path[1..], "nix/f"] {
+        assert_eq!(fs::read_to_string(layer.join(name)).unwrap(), "of the layer");
+    }
+    assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+}
+
+#[testing::needs(root)]
+#[test]
+fn devices_are_left_out_except_for_whiteouts() {
+    let dir = tempfile::tempdir().unwrap();
+    let tar = Tar::default().dir("dev").special(Char, "dev/mem", 1, 1).special(Block, "./dev/loop0", 7, 0);
+    let tar = tar.special(Block, "disk", 8, 0).special(Char, "deleted", 0, 0);
     let layer = unpack(dir.path(), &tar.bytes(), &[], &Limits::default()).unwrap();
     assert_eq!(fs::read_dir(layer.join("dev")).unwrap().count(), 0);
-    assert_eq!(fs::read_to_string(layer.join("f")).unwrap(), "of the layer");
+    assert!(!layer.join("disk").exists());
+    let whiteout = layer.join("deleted").metadata().unwrap();
+    assert!(whiteout.file_type().is_char_device() && whiteout.rdev() == 0);
+}
+
+#[testing::needs(root)]
+#[test]
+fn the_attributes_of_overlayfs_are_left_out() {
+    let dir = tempfile::tempdir().unwrap();
+    let attributes: [(&str, &[u8]); 4] = [
+        ("SCHILY.xattr.trusted.overlay.redirect", b"/etc"),
+        ("SCHILY.xattr.user.overlay.origin", b""),
+        ("SCHILY.xattr.user.overlay.opaque", b"y"),
+        ("SCHILY.xattr.user.kept", b"y"),
+    ];
+    let tar = Tar::default().pax(&attributes).dir("d");
+    let layer = unpack(dir.path(), &tar.bytes(), &[], &Limits::default()).unwrap();
+    let mut names = [0; 256];
+    let length = rustix::fs::listxattr(layer.join("d"), &mut names).unwrap();
+    assert_eq!(&names[..length], b"user.kept\0");
 }

@@ -168,6 +168,20 @@ fn the_platform_of_this_machine_is_chosen() {
 
 #[testing::needs(root)]
 #[test]
+fn the_referrers_that_docker_saves_beside_an_image_are_left_out() {
+    let mut files = Files::default();
+    let mut image = Image::new("x:1").layer(Tar::default().file("f", "x")).add_to(&mut files);
+    image["annotations"] = json!({"io.containerd.image.name": "docker.io/library/x:1"});
+    let mut attestation = files.blob("application/vnd.oci.image.manifest.v1+json", b"{}");
+    attestation["annotations"] = json!({"io.containerd.manifest.subject": image["digest"]});
+    files.index(&[image.clone(), attestation]);
+    let images = World::new().load(&files).unwrap();
+    let digests: Vec<String> = images.iter().map(|loaded| loaded.digest.to_string()).collect();
+    assert_eq!(digests, [image["digest"].as_str().unwrap()]);
+}
+
+#[testing::needs(root)]
+#[test]
 fn the_variant_for_other_nodes_is_kept_with_the_name() {
     let mut files = Files::default();
     let mut variant = |architecture: &str| {

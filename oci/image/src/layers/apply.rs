@@ -71,13 +71,9 @@ impl<'l> Applier<'l> {
             // The attribute only serves a warning.
             let _ = fsetxattr(&*self.tree.root(), HIGH_OWNERS_ATTRIBUTE, b"1", XattrFlags::empty());
         }
-        if let Kind::Device { kind, major, minor } = entry.kind {
-            // Some base images contain null, zero, full, random, urandom and terminal devices. Skip them,
-            // because containers get their own /dev.
-            let is_usual =
-                matches!((kind, major, minor), ("character", 1, 3 | 5 | 7..=9) | ("character", 4 | 5, _));
-            let is_in_dev = matches!(names[..], [.., parent, _] if parent == "dev");
-            return if is_usual && is_in_dev { Ok(()) } else { Err(Fault::Device { kind, major, minor }) };
+        // A device node would give access to the node's hardware, and containers get their own /dev.
+        if matches!(entry.kind, Kind::Device) {
+            return Ok(());
         }
         let Some((name, parents)) = names.split_last() else {
             return match entry.kind {
@@ -92,6 +88,9 @@ impl<'l> Applier<'l> {
                 reserved if reserved.starts_with(AUFS_PREFIX) => Ok(()),
                 _ => self.whiteout(&parent, OsStr::from_bytes(hidden)),
             };
+        }
+        if matches!(entry.kind, Kind::Whiteout) {
+            return self.whiteout(&parent, name);
         }
         if matches!(entry.kind, Kind::Directory) {
             let dir = self.make_directory(&parent, name)?;
@@ -208,9 +207,7 @@ impl<'l> Applier<'l> {
     fn hard_link(&mut self, parent: &OwnedFd, name: &OsStr, target: &[u8]) -> Result<(), Fault> {
         let refused = |fault| Fault::HardLinkPath { target: shown(target), source: Box::new(fault) };
         let missing = || Fault::HardLinkMissing { target: shown(target) };
-        // Some builders write the target with a slash for the layer's root.
-        let relative = target.strip_prefix(b"/").unwrap_or(target);
-        let names = path::components(relative, self.limits).map_err(refused)?;
+        let names = path::components(target, self.limits).map_err(refused)?;
         let Some((target_name, target_parents)) = names.split_last() else {
             return Err(Fault::HardLinkKind { target: shown(target), kind: "a directory" });
         };
@@ -242,11 +239,12 @@ fn set_attributes(file: &OwnedFd, entry: &Entry) -> Result<(), Fault> {
     tree::set_owner_and_mode(file, entry.uid, entry.gid, entry.mode)?;
     for (name, value) in &entry.xattrs {
         let shown_name = OsString::from_vec(name.clone()).to_string_lossy().into_owned();
-        if name.starts_with(b"trusted.overlay.") || name.starts_with(b"user.overlay.") {
-            return Err(Fault::OverlayXattr(shown_name));
+        // Rootless Podman leaks these from its own storage. They could redirect or hide files in an overlay.
+        if name.starts_with(b"user.overlay.") {
+            continue;
         }
         let needed = name == b"security.capability";
-        // Other attributes, such as another host's SELinux labels or macOS metadata, are meaningless here.
+        // Other attributes are meaningless here, such as SELinux labels, or dangerous, such as `trusted.overlay.*`.
         if !needed && !name.starts_with(b"user.") && !name.starts_with(b"system.posix_acl_") {
             continue;
         }

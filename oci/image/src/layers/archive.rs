@@ -36,11 +36,9 @@ pub(crate) enum Kind {
     Symlink(Vec<u8>),
     HardLink(Vec<u8>),
     Fifo,
-    Device {
-        kind: &'static str,
-        major: u32,
-        minor: u32,
-    },
+    Device,
+    /// The character device 0:0, with which overlayfs marks a deleted file.
+    Whiteout,
 }
 
 /// Values of extension headers, for the entry that follows them.
@@ -139,8 +137,8 @@ impl<'l, R: Read> Archive<'l, R> {
             EntryType::Symlink => Kind::Symlink(link()),
             EntryType::Link => Kind::HardLink(link()),
             EntryType::Fifo => Kind::Fifo,
-            EntryType::Char => device("character", header),
-            EntryType::Block => device("block", header),
+            EntryType::Char if has_device_number_zero(header) => Kind::Whiteout,
+            EntryType::Char | EntryType::Block => Kind::Device,
             EntryType::GNUSparse => return Err(Fault::Sparse),
             other => return Err(Fault::EntryType(char::from(other.as_byte()))),
         };
@@ -304,9 +302,9 @@ fn field(value: io::Result<u64>, raw: &[u8], fault: &'static str) -> Result<u64,
     }
 }
 
-fn device(kind: &'static str, header: &Header) -> Kind {
-    let number = |field: io::Result<Option<u32>>| field.ok().flatten().unwrap_or_default();
-    Kind::Device { kind, major: number(header.device_major()), minor: number(header.device_minor()) }
+fn has_device_number_zero(header: &Header) -> bool {
+    let numbers = [header.device_major(), header.device_minor()];
+    numbers.into_iter().all(|number| number.ok().flatten().unwrap_or_default() == 0)
 }
 
 fn is_blank(bytes: &[u8]) -> bool {

@@ -83,7 +83,7 @@ impl Unpacked {
     fn matches(&mut self, path: &[u8], entry: &Entry, archive: &mut Archive<'_, impl Read>) -> Option<bool> {
         let name_start = path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
         let (parent, name) = path.split_at(name_start);
-        if name.starts_with(AUFS_PREFIX) || matches!(entry.kind, Kind::Device { .. }) {
+        if name.starts_with(AUFS_PREFIX) || matches!(entry.kind, Kind::Device) {
             return Some(true);
         }
         if let Some(hidden) = name.strip_prefix(WHITEOUT) {
@@ -107,7 +107,7 @@ impl Unpacked {
                 target.metadata().ok()?.ino() == found.ino()
             }
             Kind::Fifo => found.file_type().is_fifo(),
-            Kind::Device { .. } => true,
+            Kind::Device | Kind::Whiteout => true,
         })
     }
 

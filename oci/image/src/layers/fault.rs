@@ -21,8 +21,6 @@ pub struct Error {
 /// The reason why a layer or one of its entries could not be unpacked.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
-    #[error("the path is absolute: paths in a layer are relative to its root")]
-    Absolute,
     #[error("the path contains `..`, which could escape the layer")]
     Climbs,
     #[error("the path is longer than {limit} bytes")]
@@ -47,16 +45,12 @@ pub enum Fault {
     HardLinkKind { target: String, kind: &'static str },
     #[error("the symbolic link's target is empty or longer than 4095 bytes")]
     SymlinkTarget,
-    #[error("{kind} device {major}:{minor}: images may not contain device nodes")]
-    Device { kind: &'static str, major: u32, minor: u32 },
     #[error("unsupported tar entry type {0:?}")]
     EntryType(char),
     #[error("sparse entries are not supported: pack the layer without `--sparse`")]
     Sparse,
     #[error("whiteout of {0:?}, which is not a valid name")]
     Whiteout(String),
-    #[error("extended attribute {0:?} belongs to overlayfs: a layer may not set it")]
-    OverlayXattr(String),
     // No disk space hint here, because ENOSPC means that the file system does not support an attribute of
     // this size.
     #[error("set the extended attribute {name:?} of {size} bytes: {source}")]

@@ -144,13 +144,8 @@ impl Tree {
                 hides |= is_opaque(&dir);
             }
             match stat(&dir, name) {
-                Ok(stat) => match kind(&stat) {
-                    FileType::Directory => return Ok(Some(stat)),
-                    FileType::Symlink => {
-                        return Err(Fault::ThroughSymlink { link: shown(&path::join(names)) });
-                    }
-                    _ => return Ok(None),
-                },
+                // As in Docker, the new directory hides a file or a link of this name.
+                Ok(stat) => return Ok((kind(&stat) == FileType::Directory).then_some(stat)),
                 Err(Errno::NOENT) if !hides => {}
                 Err(_) => return Ok(None),
             }

@@ -20,6 +20,8 @@ use crate::{
 const FULL_NAME: &str = "io.containerd.image.name";
 /// The specification defines this annotation as a full name, but many tools write only a tag.
 const REF_NAME: &str = "org.opencontainers.image.ref.name";
+/// Marks a *referrer*: an attestation or a signature of another manifest. Docker 29 lists these beside the image.
+const SUBJECT: &str = "io.containerd.manifest.subject";
 const MAX_NESTING: usize = 4;
 
 #[derive(Deserialize)]
@@ -40,7 +42,7 @@ pub(super) fn images(files: &Files, name: Option<&Reference>) -> Result<Vec<Foun
     let index: Index = files.parse("index.json", &index_bytes)?;
     // The variants of one image may be listed separately, with the same name or without one.
     let mut groups: Vec<(Option<String>, Vec<Descriptor>)> = Vec::new();
-    for descriptor in index.manifests {
+    for descriptor in index.manifests.into_iter().filter(|entry| !entry.annotations.contains_key(SUBJECT)) {
         let name =
             descriptor.annotations.get(FULL_NAME).or_else(|| descriptor.annotations.get(REF_NAME)).cloned();
         match groups.iter_mut().find(|(known, _)| *known == name) {
