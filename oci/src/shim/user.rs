@@ -13,6 +13,8 @@ use crate::bundle::{Failure, IdMap};
 pub(super) struct User {
     pub(super) uid: u32,
     pub(super) gid: u32,
+    /// The supplementary groups. They include `gid`, because a setgid program could otherwise shed that group, and
+    /// read a file that is denied to it (CVE-2022-36109).
     pub(super) groups: Vec<u32>,
     pub(super) home: String,
 }
@@ -92,12 +94,13 @@ fn look_up(wanted: &str, passwd: &str, group: &str) -> Result<User, Failure> {
     if !wanted_group.is_empty() {
         let known = groups.find(|f| f[0] == wanted_group).and_then(|f| id(f[2]));
         let gid = known.or(id(wanted_group)).ok_or_else(|| unknown("group", wanted_group, "/etc/group"))?;
-        return Ok(User { uid, gid, groups: Vec::new(), home });
+        return Ok(User { uid, gid, groups: vec![gid], home });
     }
     let gid = entry.as_ref().and_then(|f| id(f[3])).unwrap_or(0);
     let login = entry.map(|f| f[0]);
     let member = |f: &Vec<&str>| f.get(3).is_some_and(|m| m.split(',').any(|m| Some(m) == login));
-    Ok(User { uid, gid, groups: groups.filter(member).filter_map(|f| id(f[2])).collect(), home })
+    let others = groups.filter(member).filter_map(|f| id(f[2])).filter(|other| *other != gid);
+    Ok(User { uid, gid, groups: [gid].into_iter().chain(others).collect(), home })
 }
 
 fn fields(line: &str) -> Vec<&str> {
@@ -122,12 +125,12 @@ mod tests {
 
     #[test]
     fn names_and_numbers() {
-        let web = User { uid: 101, gid: 102, groups: vec![7], home: "/srv".into() };
+        let web = User { uid: 101, gid: 102, groups: vec![102, 7], home: "/srv".into() };
         assert_eq!(user("web").unwrap(), web);
         assert_eq!(user("101").unwrap(), web);
-        assert_eq!(user("").unwrap(), User { uid: 0, gid: 0, groups: vec![], home: "/root".into() });
-        assert_eq!(user("4711").unwrap(), User { uid: 4711, gid: 0, groups: vec![], home: "/".into() });
-        assert_eq!(user("web:adm").unwrap(), User { uid: 101, gid: 4, groups: vec![], home: "/srv".into() });
+        assert_eq!(user("").unwrap(), User { uid: 0, gid: 0, groups: vec![0], home: "/root".into() });
+        assert_eq!(user("4711").unwrap(), User { uid: 4711, gid: 0, groups: vec![0], home: "/".into() });
+        assert_eq!(user("web:adm").unwrap(), User { uid: 101, gid: 4, groups: vec![4], home: "/srv".into() });
         assert_eq!(user("5:6").unwrap().gid, 6);
     }
 
