@@ -1,18 +1,19 @@
-//! Creates a volume with the content that the image has at the mount point, as Docker does.
+//! Fills a new or empty volume with the content that the image has at the mount point, as Docker does.
+
+mod copying;
 
 use std::{
-    collections::HashMap,
-    fs::{self, File, FileTimes, Metadata, Permissions},
+    fs::{self, File, Permissions},
     io,
-    os::unix::fs::{
-        DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _, chown, lchown, symlink,
-    },
+    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown},
     path::{Path, PathBuf},
 };
 
-use nix::{fcntl::OFlag, sys::stat::Mode};
-use sys::os::{fd_path, if_found};
+use nix::fcntl::OFlag;
+use rustix::fs::{RenameFlags, renameat_with};
+use sys::os::{fd_path, if_found, tolerate};
 
+use self::copying::{Copying, open_directory};
 use super::{
     binds::Owner,
     capability,
@@ -22,11 +23,16 @@ use super::{
 use crate::{
     bundle::{Bind, BindKind, Failure},
     delete_tree,
-    storage::sized_dir::{SizedDir, Space},
+    storage::{
+        marks,
+        sized_dir::{SizedDir, Space},
+    },
 };
 
 /// The directories of a volume's path that can have an image: `OWNER/JOB/INDEX/NAME`.
 const OWN_LEVELS: usize = 4;
+/// The directory in an empty volume that collects the image's files. Elsewhere, it could be on another file system.
+const STAGE: &str = ".covey-fill";
 
 /// The directory from which a new volume is filled.
 pub(super) struct Seed {
@@ -35,8 +41,8 @@ pub(super) struct Seed {
     pub(super) keeps_owners: bool,
 }
 
-/// Creates the volume's directory if it is missing. The directory appears atomically, after its content has
-/// been flushed to disk. If `seed` is set, the content comes from that directory instead of the image.
+/// Creates the volume's directory if it is missing, or else fills it if it is empty. A new directory appears atomically,
+/// after its content has been flushed to disk. If `seed` is set, the content comes from there instead of the image.
 pub(super) fn fill(
     container_root: &ContainerRoot,
     bind: &Bind,
@@ -51,8 +57,11 @@ pub(super) fn fill(
     }
     // A new volume with a size has its directory already, so it is filled in place while this marker exists.
     let marker = SizedDir::at(volume, Space::Reserved).empty_marker();
-    let is_filled = || volume.is_dir() && !marker.exists();
-    if is_filled() {
+    let exists = || volume.is_dir() && !marker.exists();
+    // A seed stands for a bind mount of the user's folder, which never shows the image's files.
+    let may_refill = seed.is_none() && matches!(bind.kind, BindKind::Volume | BindKind::VolumeReadOnly);
+    let is_done = || exists() && !(may_refill && is_empty(volume));
+    if is_done() {
         return Ok(());
     }
     let (Some(parent), Some(name)) = (volume.parent(), volume.file_name()) else {
@@ -79,8 +88,14 @@ pub(super) fn fill(
         // Containers that share the volume may start at the same time.
         let parent = File::open(parent)?;
         parent.lock()?;
-        if is_filled() {
+        if is_done() {
             return Ok(());
+        }
+        let copying = Copying { owner, to_user: seed.is_some_and(|seed| !seed.keeps_owners) };
+        if exists() {
+            return image
+                .as_ref()
+                .map_or(Ok(()), |image| refill(Path::new(&fd_path(image)), volume, copying));
         }
         let fresh = if volume.is_dir() { volume.clone() } else { fresh.clone() };
         if volume.parent().is_some_and(is_bare_mount_point) {
@@ -90,15 +105,16 @@ pub(super) fn fill(
             fs::create_dir(&fresh)?;
         }
         delete_tree::empty(&fresh)?;
-        let to_user = seed.is_some_and(|seed| !seed.keeps_owners);
         match seed.map(|seed| seed.path.clone()).or(image.as_ref().map(|dir| fd_path(dir).into())) {
-            Some(from) => Copying { owner, to_user, links: HashMap::new() }.directory(&from, &fresh)?,
+            Some(from) => copying.directory(&from, &File::open(&fresh)?)?,
             // No write access for other users.
             None => {
                 chown(&fresh, Some(owner.uid), Some(owner.gid))?;
                 fs::set_permissions(&fresh, Permissions::from_mode(0o755))?;
+                marks::note_guessed_owner(&fresh, &fresh.metadata()?);
             }
         }
+        marks::expect_setup(&fresh);
         if bind.kind == BindKind::Shared {
             fs::set_permissions(&fresh, Permissions::from_mode(0o777))?;
         }
@@ -117,6 +133,44 @@ pub(super) fn fill(
     made.map_err(|e| failed(what(), e, "check the free space of the node's data directory"))
 }
 
+/// Whether a volume has nothing in it, except for what an interrupted [`refill`] has left.
+fn is_empty(volume: &Path) -> bool {
+    let is_stage = |entry: io::Result<fs::DirEntry>| {
+        entry.is_ok_and(|entry| {
+            entry.file_name() == STAGE && entry.file_type().is_ok_and(|kind| kind.is_dir())
+        })
+    };
+    fs::read_dir(volume).is_ok_and(|mut entries| entries.all(is_stage))
+}
+
+/// Fills an empty volume from the directory `image`. Other containers may be using the volume, so nothing that they
+/// write meanwhile is replaced or deleted.
+fn refill(image: &Path, volume: &Path, copying: Copying) -> io::Result<()> {
+    let top = File::open(volume)?;
+    if fs::read_dir(image)?.next().is_some() {
+        let stage_path = volume.join(STAGE);
+        tolerate(libc::EEXIST, fs::create_dir(&stage_path))?;
+        let stage = open_directory(&stage_path)?;
+        let in_stage = PathBuf::from(fd_path(&stage));
+        delete_tree::empty(&in_stage)?;
+        copying.directory(image, &stage)?;
+        nix::unistd::syncfs(&stage)?;
+        for entry in fs::read_dir(&in_stage)? {
+            let name = entry?.file_name();
+            let moved = renameat_with(&stage, &name, &top, &name, RenameFlags::NOREPLACE);
+            tolerate(libc::EEXIST, moved.map_err(io::Error::from))?;
+        }
+        delete_tree::empty(&in_stage)?;
+        fs::remove_dir(stage_path)?;
+        top.sync_all()?;
+    }
+    // Docker fills all volumes before the first container starts, so it never undoes the `chown` of an earlier step.
+    if !marks::has_chosen_owner(volume, &top.metadata()?) {
+        copying.attributes(&fs::metadata(image)?, &top)?;
+    }
+    Ok(())
+}
+
 /// Whether the directory looks empty only because its disk image is not mounted.
 fn is_bare_mount_point(path: &Path) -> bool {
     let dir = SizedDir::at(path, Space::Reserved);
@@ -131,114 +185,4 @@ pub(super) fn open_part(volume: &Path, subpath: &Path, owner: Owner) -> io::Resu
         root.make_dirs(subpath, owner.uid)?;
     }
     root.open_in_mount(subpath, OFlag::O_PATH).map(File::from)
-}
-
-/// Copies from the mounted image, which has host ids, to a directory with container ids.
-///
-/// The copy runs as root on the host, and a seed may be a volume that a running container is modifying. Each
-/// entry is therefore opened once, without following links, and then only accessed through its descriptor.
-/// Mount points are left out.
-struct Copying {
-    owner: Owner,
-    /// Whether to make all files owned and writable by the task's user.
-    to_user: bool,
-    /// The path of the first copy of each hard-linked file, by inode.
-    links: HashMap<u64, PathBuf>,
-}
-
-impl Copying {
-    fn directory(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let entries = fs::read_dir(from)?;
-        let dir = ContainerRoot::open(from)?;
-        for entry in entries {
-            let name = entry?.file_name();
-            match dir.open_in_mount(Path::new(&name), OFlag::O_PATH | OFlag::O_NOFOLLOW) {
-                Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
-                found => self.entry(File::from(found?), &to.join(&name))?,
-            }
-        }
-        self.copy_attributes(&fs::metadata(from)?, to)
-    }
-
-    fn entry(&mut self, found: File, to: &Path) -> io::Result<()> {
-        let meta = found.metadata()?;
-        let kind = meta.file_type();
-        if kind.is_dir() {
-            fs::create_dir(to)?;
-            return self.directory(Path::new(&fd_path(&found)), to);
-        }
-        if meta.nlink() > 1
-            && let Some(first) = self.links.get(&meta.ino())
-        {
-            return fs::hard_link(first, to);
-        }
-        if kind.is_symlink() {
-            symlink(nix::fcntl::readlinkat(&found, "")?, to)?;
-            self.set_owner(&meta, to)?;
-        } else if kind.is_file() {
-            fs::copy(fd_path(&found), to)?;
-            self.copy_attributes(&meta, to)?;
-        } else if kind.is_fifo() {
-            nix::unistd::mkfifo(to, Mode::from_bits_truncate(0o600))?;
-            self.set_owner(&meta, to)?;
-            fs::set_permissions(to, Permissions::from_mode(meta.mode() & 0o7777))?;
-        } else {
-            // Skip other types: a device would not work in a volume, and nothing listens on a socket from an
-            // image.
-            return Ok(());
-        }
-        if meta.nlink() > 1 {
-            self.links.insert(meta.ino(), to.to_path_buf());
-        }
-        Ok(())
-    }
-
-    /// Copies the owner, mode and modification time. The owner comes first, because changing it clears setuid
-    /// bits.
-    fn copy_attributes(&self, meta: &Metadata, to: &Path) -> io::Result<()> {
-        self.set_owner(meta, to)?;
-        let writable = if self.to_user { 0o200 } else { 0 };
-        fs::set_permissions(to, Permissions::from_mode(meta.mode() & 0o7777 | writable))?;
-        File::open(to)?.set_times(FileTimes::new().set_modified(meta.modified()?))
-    }
-
-    /// Sets the owner of a copy. Ids that are not mapped in the container become the container's root.
-    fn set_owner(&self, meta: &Metadata, to: &Path) -> io::Result<()> {
-        if self.to_user {
-            return lchown(to, Some(self.owner.uid), Some(self.owner.gid));
-        }
-        let base = self.owner.base();
-        let size = self.owner.idmap.map_or(u32::MAX, |map| map.size);
-        let in_container = |id: u32| id.checked_sub(base).filter(|id| *id < size).unwrap_or(0);
-        lchown(to, Some(in_container(meta.uid())), Some(in_container(meta.gid())))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn a_directory_of_a_seed_that_becomes_a_link_meanwhile_leads_nowhere() {
-        let around = tempfile::tempdir().unwrap();
-        let [secret, seed, volume] = ["secret", "seed", "volume"].map(|name| around.path().join(name));
-        let names = || (0..500).map(|name| name.to_string());
-        for (dir, content) in [(&secret, "secret"), (&seed.join("d"), "own")] {
-            fs::create_dir_all(dir).unwrap();
-            names().for_each(|name| fs::write(dir.join(name), content).unwrap());
-        }
-        fs::create_dir(&volume).unwrap();
-        let me = fs::metadata(&volume).unwrap();
-        let owner = Owner { idmap: None, uid: me.uid(), gid: me.gid() };
-        let mut copying = Copying { owner, to_user: true, links: HashMap::new() };
-        std::thread::scope(|scope| {
-            let copy = scope.spawn(|| copying.directory(&seed, &volume).unwrap());
-            let has_begun = || fs::read_dir(volume.join("d")).is_ok_and(|mut files| files.next().is_some());
-            while !copy.is_finished() && !has_begun() {}
-            fs::rename(seed.join("d"), around.path().join("old")).unwrap();
-            symlink(&secret, seed.join("d")).unwrap();
-        });
-        names().for_each(|name| assert_eq!(fs::read_to_string(volume.join("d").join(name)).unwrap(), "own"));
-    }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use nix::mount::{MsFlags, mount};
 use oci::bundle::{Bind, BindKind, IdMap};
 use oci::spec::Tmpfs;
+use oci::storage::marks;
 
 use crate::container::world::{IDS, World, read};
 
@@ -129,6 +130,64 @@ fn a_volume_without_a_directory_in_the_image_belongs_to_the_user() {
         run.fail().to_string(),
         "make the volume /etc/passwd: the image has a file in its place or above it"
     );
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_volume_is_filled_from_an_image_for_as_long_as_it_is_empty() {
+    let world = World::new();
+    let files = world.layer.join("app/static");
+    std::fs::create_dir_all(files.join("css")).unwrap();
+    std::fs::write(files.join("css/site.css"), "from the image\n").unwrap();
+    chown(&files, Some(1000), Some(1000)).unwrap();
+    let volume = world.dir.path().join("volumes/static");
+    let run = |name: &str, target: &str, script: &str| {
+        let mut run = world.run(name, script);
+        run.config.user = Some("web".into());
+        run.config.binds = vec![bind(&volume, target, BindKind::Volume)];
+        run.finish().1
+    };
+    assert_eq!(run("front", "/static", "stat -c %u /static; ls -A /static"), "101\n");
+    // An interrupted attempt does not count as content.
+    std::fs::create_dir_all(volume.join(".covey-fill/css")).unwrap();
+    let script = "cd /app/static; stat -c %u .; ls -A; cat css/site.css";
+    assert_eq!(run("app", "/app/static", script), "1000\ncss\nfrom the image\n");
+    std::fs::rename(volume.join("css"), volume.join("own")).unwrap();
+    assert_eq!(run("again", "/app/static", "ls -A /app/static"), "own\n");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn an_empty_volume_keeps_the_owner_that_a_container_has_given_it() {
+    let world = World::new();
+    std::fs::create_dir(world.layer.join("data")).unwrap();
+    chown(world.layer.join("data"), Some(999), Some(999)).unwrap();
+    let volume = world.dir.path().join("volumes/data");
+    let steps =
+        [("prepare", "/mnt/v", "chown 7:7 /mnt/v", ""), ("db", "/data", "stat -c %u:%g /data", "7:7\n")];
+    for (name, target, script, expected) in steps {
+        let mut run = world.run(name, script);
+        run.config.binds = vec![bind(&volume, target, BindKind::Volume)];
+        assert_eq!(run.finish().1, expected, "{name}");
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_volume_needs_its_setup_until_a_program_has_become_ready_on_it() {
+    let world = World::new();
+    let volume = world.dir.path().join("volumes/data");
+    assert!(marks::needs_setup(&volume));
+    let mut run = world.run("failed", "mkdir /data/18; exit 1");
+    run.config.binds = vec![bind(&volume, "/data", BindKind::Volume)];
+    run.finish();
+    assert!(marks::needs_setup(&volume), "a failed start has left a directory");
+    marks::finish_setup(&volume);
+    assert!(!marks::needs_setup(&volume));
+    std::fs::remove_dir(volume.join("18")).unwrap();
+    assert!(marks::needs_setup(&volume), "the user has emptied it");
+    marks::finish_setup(&volume);
+    assert!(!marks::needs_setup(&volume), "the program does not write to it");
 }
 
 #[testing::needs(root, tools)]
