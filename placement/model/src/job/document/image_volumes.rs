@@ -40,7 +40,7 @@ pub enum Storage {
     Named(String),
     /// Into a tmpfs, a cache or a path of the node that the job mounts there.
     Elsewhere,
-    /// Into a directory that is deleted with the task, because the job is a batch job.
+    /// Into a directory that is deleted with the task, because the job is a batch job and not a Compose service.
     Temporary,
     /// Nowhere: tasks in an alloc cannot have named volumes.
     ImpossibleInAlloc,
@@ -117,7 +117,7 @@ fn of_template(job: &Job, task: &Template, known: &Known) -> BTreeSet<ImageVolum
         let storage = match own.map(|volume| &volume.source) {
             Some(Source::Name(name)) if !container.is_cache(name) => Storage::Named(name.clone()),
             Some(_) => Storage::Elsewhere,
-            None if job.kind == Kind::Batch => Storage::Temporary,
+            None if job.kind == Kind::Batch && !is_compose_service(job) => Storage::Temporary,
             None if job.alloc.is_some() => Storage::ImpossibleInAlloc,
             None if container.volumes_of.is_some() && has_several_tasks => Storage::ImpossibleWhenShared,
             None if job.scaling.is_some() && has_several_tasks => Storage::ImpossibleWhenAutoscaled,
@@ -140,6 +140,13 @@ fn of_template(job: &Job, task: &Template, known: &Known) -> BTreeSet<ImageVolum
     volumes
 }
 
+/// Whether a batch job stands for a container that Docker would keep, such as a service with `restart: "no"`.
+fn is_compose_service(job: &Job) -> bool {
+    let container = &job.task.container;
+    let is_coveys_own = container.builder || container.shell.is_some();
+    container.stack.is_some() && !is_coveys_own && job.timing.schedule.is_none() && job.alloc.is_none()
+}
+
 /// The name depends only on the path, so that a renamed job finds its data. A job that uses the volumes of another job
 /// also needs its own name in it.
 fn volume_name(job: &Job, task: &Template, path: &str) -> String {
@@ -158,7 +165,8 @@ pub fn normalize(path: &str) -> Option<String> {
     is_valid.then(|| format!("/{}", parts.join("/")))
 }
 
-fn is_transient(path: &str) -> bool {
+/// Whether a path is below a directory such as `/tmp`, where nothing has to be kept.
+pub fn is_transient(path: &str) -> bool {
     let mut rests = TRANSIENT_DIRECTORIES.iter().filter_map(|directory| path.strip_prefix(directory));
     rests.any(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -182,6 +190,15 @@ mod tests {
         add(&mut again, &Job::from_submission(&document).unwrap(), &known);
         assert_eq!(again, document);
         (document, volumes.into_iter().map(|volume| volume.storage).collect())
+    }
+
+    #[test]
+    fn a_compose_service_keeps_its_data_also_as_a_batch_job() {
+        let storage = |patch| completed(patch, &["/data"]).1;
+        assert_eq!(storage(json!({"stack": "shop", "kind": "batch"})), [Storage::Added]);
+        let nightly = json!({"stack": "shop", "kind": "batch", "schedule": "0 2 * * *"});
+        assert_eq!(storage(nightly), [Storage::Temporary]);
+        assert_eq!(storage(json!({"stack": "shop", "kind": "batch", "builder": true})), [Storage::Temporary]);
     }
 
     #[test]
