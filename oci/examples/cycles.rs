@@ -132,6 +132,7 @@ impl<'a> Runtimes<'a> {
             project: None,
             init_processes: false,
             post_start_hooks: false,
+            new_volumes: Vec::new(),
         }
     }
 }

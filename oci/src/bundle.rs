@@ -73,6 +73,9 @@ pub struct BundleConfig {
     pub init_processes: bool,
     /// The container has `post_start` hooks (see [`crate::supervisor::post_start_outcome`]).
     pub post_start_hooks: bool,
+    /// The mount points of the volumes that the program is likely to set up (see [`crate::storage::marks`]).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub new_volumes: Vec<PathBuf>,
 }
 
 /// Returns where the shim stages a bundle's `n`-th bind mount, in its own mount namespace. Staging is needed

@@ -231,7 +231,7 @@ pub enum Fault {
 /// What happened to a run.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RunEvent {
-    /// A startup phase began. The text is shown to users, for example "unpacking hello:1".
+    /// A startup phase began, before the run is ready. The text is shown to users, for example "unpacking hello:1".
     Phase(String),
     /// The start cannot continue for now, and the runner keeps trying.
     StartBlocked(Box<Symptom>),

@@ -2,6 +2,7 @@
 //! health check is run in [`probe`].
 
 mod dial;
+pub(crate) mod first_start;
 pub(crate) mod http_get;
 pub(crate) mod listeners;
 pub mod probe;

@@ -36,7 +36,7 @@ use agent_member::{handles::node_handle::NodeHandle, journal::Journal, retry::Re
 use host::{clock, sync::locked};
 use model::{
     error::Refusal,
-    job::{Check, Health, Kind, stack::Published},
+    job::{Check, Health, Kind, quantity::format_duration, stack::Published},
     resources::CPU,
     task::symptom::{Symptom, SymptomKind, public_http_failure},
 };
@@ -55,8 +55,8 @@ use tracing::{Instrument as _, info_span};
 use self::watch::{Watched, ended, main_begins};
 use crate::{
     health::{
-        listeners,
-        probe::{self, Target},
+        first_start, listeners,
+        probe::{self, Begin, Target},
     },
     machine::cgroup_band,
     network::{accept_queue::AcceptQueue, status::Sleepers},
@@ -360,9 +360,25 @@ impl Runner {
         let length = Duration::from_millis(health.timeout_ms);
         let inits = self.inits.clone();
         let begun = Instant::now();
+        let config =
+            (check == Check::Ready && port.is_none() && !good).then(|| containers.bundle(run).config());
+        let mut setup = config.and_then(Result::ok).filter(|config| !config.new_volumes.is_empty());
+        let begin = match setup {
+            Some(_) => Begin::SettingUp,
+            None if good => Begin::Healthy,
+            None => Begin::Starting,
+        };
+        if begin == Begin::SettingUp {
+            let wait = format_duration(clock::millis(first_start::wait(&health, Duration::ZERO)));
+            let text = format!("its volume is new, so its first check runs after {wait}, as in Docker");
+            node.tell(Event::Run { run, event: RunEvent::Phase(text) });
+        }
         let task = spawn_for(
             run,
-            probe::watch(health, of, good, move |probe::Attempt { ok, timed_out, has_no_path, text }| {
+            probe::watch(health, of, begin, move |probe::Attempt { ok, timed_out, has_no_path, text }| {
+                if let Some(config) = setup.take_if(|_| ok) {
+                    spawn_blocking(move || first_start::finish(&config));
+                }
                 if ok || !containers.pauses.was_frozen_within(run, length) {
                     let mut text = text;
                     let mut kind = SymptomKind::FailedCheck { check, has_no_path };

@@ -31,6 +31,7 @@ pub(crate) fn config() -> BundleConfig {
         project: None,
         init_processes: false,
         post_start_hooks: false,
+        new_volumes: Vec::new(),
     }
 }
 

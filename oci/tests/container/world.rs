@@ -107,6 +107,7 @@ impl World {
             project: None,
             init_processes: false,
             post_start_hooks: false,
+            new_volumes: Vec::new(),
         };
         let input = SpecInput {
             args: args.iter().map(|a| a.to_string()).collect(),

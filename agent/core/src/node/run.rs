@@ -53,7 +53,7 @@ impl NodeCore {
             task.busy_ports = 0;
         }
         match (what, run.stage) {
-            (RunEvent::Phase(text), Stage::Starting) if task.goal == Goal::Run => {
+            (RunEvent::Phase(text), Stage::Starting | Stage::Running { .. }) if task.goal == Goal::Run => {
                 self.set_reason(copy, &text)
             }
             (RunEvent::StartBlocked(symptom), Stage::Starting) if task.goal == Goal::Run => {

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    health::{dial::dial, http_get::Get},
+    health::{dial::dial, first_start, http_get::Get},
     network::socket_table,
 };
 
@@ -38,6 +38,17 @@ pub(crate) enum Target {
         exe: PathBuf,
         bundle: Bundle,
     },
+}
+
+/// What is known about a run when its checks begin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Begin {
+    /// The check has passed before, so an initial success is not reported again.
+    Healthy,
+    /// The run is checked early and often, until it passes.
+    Starting,
+    /// The run sets up a new volume, and must not be checked early (see [`first_start`]).
+    SettingUp,
 }
 
 /// The result of running a check once.
@@ -77,9 +88,9 @@ const MAX_SHOWN_CHARS: usize = 100;
 /// Runs a check once per interval.
 ///
 /// `tell` receives at most one failure per interval, and only the first of consecutive successes. It returns
-/// false to stop the checks. `good` means that the previous check succeeded, so an initial success is not
-/// reported again.
-pub(crate) async fn watch(health: Health, of: Target, mut good: bool, mut tell: impl FnMut(Attempt) -> bool) {
+/// false to stop the checks.
+pub(crate) async fn watch(health: Health, of: Target, begin: Begin, mut tell: impl FnMut(Attempt) -> bool) {
+    let mut good = begin == Begin::Healthy;
     let interval = Duration::from_millis(health.interval_ms.max(1));
     let command = match (&of, &health.probe) {
         (Target::Container { exe, bundle }, Probe::Command { command }) => {
@@ -95,8 +106,12 @@ pub(crate) async fn watch(health: Health, of: Target, mut good: bool, mut tell: 
     // as ready soon. The failures of these additional checks do not count.
     let first = Instant::now();
     let mut was_healthy = good;
-    let mut next_counted = first;
+    // Docker counts its first failure after one interval, and users choose `retries` accordingly.
+    let mut next_counted = if command.is_some() { first + interval } else { first };
     loop {
+        if begin == Begin::SettingUp && !was_healthy {
+            sleep(first_start::wait(&health, first.elapsed())).await;
+        }
         let begun = Instant::now();
         let attempt = match (&of, &command) {
             (_, Some(Ok(command))) => command.once(health.timeout_ms).await,
@@ -114,6 +129,7 @@ pub(crate) async fn watch(health: Health, of: Target, mut good: bool, mut tell: 
         was_healthy |= ok;
         let pause = match &command {
             _ if was_healthy => interval,
+            _ if begin == Begin::SettingUp => Duration::ZERO,
             Some(_) => begun - first + FIRST_COMMAND_RETRY_INTERVAL,
             None => (begun - first) / 4 + FIRST_RETRY_INTERVAL,
         };
@@ -401,7 +417,7 @@ mod tests {
         let no = "HTTP/1.1 500 No\r\ncontent-length: 0\r\n\r\n";
         let to = server(vec![OK, OK, no, "nonsense\r\n\r\n", ""]).await;
         let mut seen = Vec::new();
-        watch(health(), Target::Port(to), false, |Attempt { ok, text, .. }| {
+        watch(health(), Target::Port(to), Begin::Starting, |Attempt { ok, text, .. }| {
             seen.push((ok, text.replace(&to.to_string(), "TO")));
             seen.len() < 4
         })
@@ -421,7 +437,7 @@ mod tests {
         let patient = Health { interval_ms: 200, timeout_ms: 60_000, ..health() };
         let mut seen = Vec::new();
         let begun = Instant::now();
-        watch(patient, Target::Port(to), true, |Attempt { ok, .. }| {
+        watch(patient, Target::Port(to), Begin::Healthy, |Attempt { ok, .. }| {
             seen.push((ok, begun.elapsed() >= Duration::from_millis(200 * (seen.len() as u64 + 1))));
             seen.len() < 2
         })
@@ -435,7 +451,7 @@ mod tests {
         let to = server(vec![no, no, no, no, OK]).await;
         let rare = Health { interval_ms: 3_600_000, timeout_ms: 60_000, ..health() };
         let mut seen = Vec::new();
-        watch(rare, Target::Port(to), false, |Attempt { ok, .. }| {
+        watch(rare, Target::Port(to), Begin::Starting, |Attempt { ok, .. }| {
             seen.push(ok);
             !ok
         })

@@ -37,7 +37,9 @@ use super::{
     network::Wired,
     sidecar,
 };
-use crate::{machine::cgroup_band, network::task_dns::forwardable_servers, storage::logs};
+use crate::{
+    health::first_start, machine::cgroup_band, network::task_dns::forwardable_servers, storage::logs,
+};
 
 /// The reason why a run was not started.
 pub(super) struct Failure {
@@ -282,6 +284,7 @@ fn bundle(
     let mut surroundings = devices::collect_surroundings(containers, start, &image.volumes)?;
     surroundings.binds.extend(identity);
     surroundings.binds.extend(shares);
+    let new_volumes = first_start::new_volumes(&start.spec, &image, &surroundings.binds);
     let args = match needs_supervisor(container) {
         false => args,
         true => {
@@ -342,6 +345,7 @@ fn bundle(
         project: layer_quota(&start.spec).and(containers.quotas.as_ref()).map(Quotas::new_project),
         init_processes: has_init_processes(container),
         post_start_hooks: container.processes.iter().any(|process| process.kind == ProcessKind::PostStart),
+        new_volumes,
     };
     Ok((config, spec))
 }
