@@ -1,4 +1,4 @@
-//! The files of `page/dist`, or a placeholder if the page has not been built. Each file is compressed once, when
+//! The files of the built page, or a placeholder if Node.js was missing. Each file is compressed once, when
 //! it is first requested.
 
 use std::{env, fs, io::Write, sync::OnceLock};
