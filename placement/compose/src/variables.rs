@@ -197,8 +197,8 @@ impl Variables {
     /// Parses an environment file with lines such as `NAME=value`, `export NAME="two\nlines" # comment` and
     /// `NAME='$literal'`. Returns the names that the file sets.
     ///
-    /// With `raw`, quotes and dollar signs have no special meaning. `all` holds the values from earlier
-    /// files, which a line may reference, and receives this file's values.
+    /// With `raw`, a value is all that follows the `=`. `all` holds the values from earlier files, which a line may
+    /// reference, and receives this file's values.
     pub(crate) fn read_file(
         &mut self,
         source: &Arc<Source>,
@@ -212,28 +212,25 @@ impl Variables {
             let line = rest.lines().next().unwrap_or(rest);
             let at = Place { source: source.clone(), span: start..start };
             let mut end = line.len();
-            let (name, value) = line.split_at(line.find(['=', ':']).unwrap_or(end));
-            let name = name.strip_prefix("export ").unwrap_or(name).trim();
-            let value = value.get(1..).map(str::trim_start);
+            if line.starts_with('#') {
+                rest = rest[end..].trim_start();
+                continue;
+            }
+            let (name, value) =
+                split_line(line, raw).ok_or_else(|| at.says("this line must be NAME=value"))?;
             let value = match value {
-                _ if line.starts_with('#') => None,
-                _ if name.is_empty() || name.contains(char::is_whitespace) => {
-                    return Err(at.says("this line must be NAME=value"));
-                }
                 None => self.get(name).cloned().map(Expanded::from),
                 Some(value) if raw => Some(value.to_owned().into()),
                 Some(value) if value.starts_with(['"', '\'']) => {
                     let opening = line.len() - value.len();
                     let (text, length) =
                         unquote(&rest[opening..]).ok_or_else(|| at.says("a quote is not closed"))?;
+                    // Another variable may follow on the same line.
                     end = opening + length;
-                    end += rest[end..].find('\n').unwrap_or(rest.len() - end);
                     Some(if value.starts_with('"') { self.expand(&text, &at, all, 0)? } else { text.into() })
                 }
                 Some(value) => {
-                    let is_comment =
-                        value.starts_with('#') && line[..line.len() - value.len()].ends_with(' ');
-                    let value = if is_comment { "" } else { value.split(" #").next().unwrap_or(value) };
+                    let value = value.split(" #").next().unwrap_or(value);
                     Some(self.expand(value.trim_end(), &at, all, 0)?)
                 }
             };
@@ -253,6 +250,19 @@ impl Variables {
     }
 }
 
+/// Splits a line of an environment file into the name and the text of the value. Returns `None` if the name is invalid.
+fn split_line(line: &str, raw: bool) -> Option<(&str, Option<&str>)> {
+    if raw {
+        let (name, value) = crate::units::split(line, '=');
+        return (!name.is_empty() && !name.contains([' ', '\t'])).then_some((name, value));
+    }
+    let line = line.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t'])).unwrap_or(line);
+    let (name, value) = line.split_at(line.find(['=', ':']).unwrap_or(line.len()));
+    let name = name.trim();
+    let is_valid = !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c));
+    is_valid.then_some((name, value.get(1..).map(str::trim_start)))
+}
+
 /// Parses the quoted string at the start of `text`. Returns its contents, and its length including the
 /// quotes.
 fn unquote(text: &str) -> Option<(String, usize)> {
@@ -262,18 +272,34 @@ fn unquote(text: &str) -> Option<(String, usize)> {
     loop {
         match characters.next()? {
             (at, c) if c == quote => return Some((out, at + 1)),
-            (_, '\\') => match (characters.next()?.1, quote) {
+            (at, '\\') => match (characters.next()?.1, quote) {
                 (c, _) if c == quote => out.push(c),
+                ('a', '"') => out.push('\x07'),
+                ('b', '"') => out.push('\x08'),
+                ('f', '"') => out.push('\x0c'),
                 ('n', '"') => out.push('\n'),
                 ('r', '"') => out.push('\r'),
                 ('t', '"') => out.push('\t'),
+                ('v', '"') => out.push('\x0b'),
                 ('\\', '"') => out.push('\\'),
                 ('$', '"') => out.push_str("$$"),
+                ('0', '"') => match text.get(at + 2..at + 5).and_then(octal_character) {
+                    Some(c) => {
+                        out.push(c);
+                        characters.nth(2);
+                    }
+                    // Compose drops the zero of an invalid code.
+                    None => out.push('\\'),
+                },
                 (c, _) => out.extend(['\\', c]),
             },
             (_, c) => out.push(c),
         }
     }
+}
+
+fn octal_character(digits: &str) -> Option<char> {
+    u8::from_str_radix(digits, 8).ok().filter(|_| !digits.starts_with('+')).map(char::from)
 }
 
 /// Returns the length of the variable name at the start of `text`.

@@ -63,7 +63,11 @@ impl Service<'_> {
 
     pub(super) fn environment(&mut self, project: &mut Project<'_>) -> Result {
         let service = self.node;
-        let mut values = BTreeMap::new();
+        let own = service.get("environment").map(|node| pairs(node, &project.variables)).transpose()?;
+        let own = own.unwrap_or_default();
+        // The lines of an `env_file` may refer to these.
+        let mut values: BTreeMap<String, String> =
+            own.iter().map(|(name, value, _)| ((*name).to_owned(), value.clone())).collect();
         for item in service.items_of("env_file")? {
             let path = item.at.resolve(item.get("path").unwrap_or(item).text()?);
             if item.flag_of("required")? == Some(false) && !project.disk.has_file(&path, Content::Variables) {
@@ -81,8 +85,7 @@ impl Service<'_> {
                     .insert(name, FileVariable { value: written.clone(), file: path.clone() });
             }
         }
-        let Some(node) = service.get("environment") else { return Ok(()) };
-        for (name, value, at) in pairs(node, &project.variables)? {
+        for (name, value, at) in own {
             self.set(&["task", "env", name], literal(&value), at);
         }
         Ok(())

@@ -63,3 +63,26 @@ fn a_dump_command_needs_no_more_escaping_than_a_command() {
     let stack = stack(&[("compose.yaml", file)]);
     assert_eq!(stack.jobs[0].document["backup"]["dump"][2], "dump $$NAME");
 }
+
+#[test]
+fn the_lines_of_an_env_file_mean_what_they_mean_in_compose() {
+    for (format, line, wanted) in [
+        ("", r#"A="\a\b\f\v\c\x41""#, "\x07\x08\x0c\x0b\\c\\x41"),
+        ("", r#"A="\0101\0351 \012 \0777 \\0101""#, r"Aé \12 \777 \0101"),
+        ("", r"A='\b\'\0101'", r"\b'\0101"),
+        ("", r"A=\b#1 # comment", r"\b#1"),
+        ("", "A= # no comment", "# no comment"),
+        ("", "export\tA : 1\r\n", "1"),
+        ("", "B='1' A=\"$B\" # comment", "1"),
+        ("", "A=$OWN", "own"),
+        ("raw", "B:C=1\nA= '$B' # all ", " '$$B' # all "),
+    ] {
+        let text = one(&format!("env_file: [{{path: v.env, format: '{format}'}}], environment: [OWN=own]"));
+        let stack = stack(&[("c.yaml", &text), ("v.env", line)]);
+        assert_eq!(job(&stack, "shop-a")["task"]["env"]["A"], wanted, "{line}");
+    }
+    for line in ["A B=1", "A/B=1", "=1", "A='1';"] {
+        let refused = with(&[("c.yaml", &one("")), (".env", line)], &Facts::default(), |_| {});
+        assert!(refused.unwrap_err().report.contains(".env:1: this line must be NAME=value"), "{line}");
+    }
+}
