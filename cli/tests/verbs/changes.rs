@@ -66,7 +66,7 @@ fn a_job_file_stands_for_its_job() {
 fn a_compose_file_stands_for_its_whole_stack() {
     let other = json!({"owner": "root", "name": "other", "state": "running"});
     let fake = cell(vec![other, job("shop-db", "running"), job("shop-web", "running")]);
-    let file = fake.file("compose.yaml", "name: shop\nservices:\n  web:\n    image: hello:1\n");
+    let file = fake.file("COMPOSE.YAML", "name: shop\nservices:\n  web:\n    image: hello:1\n");
     succeed(&fake, &["stop", &file]);
     assert_eq!(changes(&fake), ["Stop shop-db", "Stop shop-web"]);
 }

@@ -73,6 +73,12 @@ pub enum Mounted {
     Image(String),
 }
 
+/// Whether a path has the ending of a Compose file, in any case.
+pub fn is_yaml(path: &str) -> bool {
+    let path = path.to_ascii_lowercase();
+    path.ends_with(".yaml") || path.ends_with(".yml")
+}
+
 /// Identifies a mount in [`Recorded::mounts`].
 pub fn mount_key(path: &str, target: &str) -> String {
     format!("{path}:{target}")
@@ -107,7 +113,7 @@ impl Recorded {
     pub fn pasted(stack: &str, files: BTreeMap<String, String>, variables: &mut Variables) -> Recorded {
         let mut source = Recorded { project: stack.to_owned(), ..Recorded::default() };
         for (path, text) in files {
-            if path.ends_with(".yaml") || path.ends_with(".yml") {
+            if is_yaml(&path) {
                 source.files.insert(path, text);
             } else {
                 variables.insert(file_key(&path), StackVariable::new(text, VariableOrigin::EnvFile));

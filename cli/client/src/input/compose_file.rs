@@ -29,7 +29,10 @@ use api::{
 };
 use compose::{Facts, HeldVolume, ImageFacts, Input, Job, Message, OtherJob, Predecessor, Stack};
 use futures_util::{StreamExt as _, stream};
-use jobtext::stack::{check, check_names, error_at, held_volumes, located};
+use jobtext::{
+    source::is_yaml,
+    stack::{check, check_names, error_at, held_volumes, located},
+};
 use ledger::Origin;
 use model::{error::ErrorCode, job::stack::STACK_LABEL};
 use serde_json::Value;
@@ -149,7 +152,7 @@ impl Places {
 /// # Errors
 /// Fails if Compose files are mixed with other files.
 pub(crate) fn is_compose(paths: &[String]) -> Result<bool, Failure> {
-    match paths.iter().filter(|path| path.ends_with(".yaml") || path.ends_with(".yml")).count() {
+    match paths.iter().filter(|path| is_yaml(path)).count() {
         0 => Ok(false),
         count if count == paths.len() => Ok(true),
         _ => Err(Failure::Arguments(

@@ -9,7 +9,7 @@ use api::calls::{RunAll, RunJob};
 use clap::Args;
 
 use self::image::ImageOptions;
-use super::wait_options::WaitOptions;
+use super::{targets::has_file_extension, wait_options::WaitOptions};
 use crate::{args::number, jobfile::DocumentOverride};
 
 /// Create or update a job from a file, or run a command once in an image
@@ -163,11 +163,6 @@ impl Run {
     }
 }
 
-fn has_file_extension(source: &str) -> bool {
-    let extension = Path::new(source).extension();
-    extension.is_some_and(|end| ["toml", "json", "star", "yaml", "yml"].iter().any(|known| end == *known))
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -181,7 +176,7 @@ mod tests {
             matches!(Cli::try_parse_from(args), Ok(Cli { verb: Verb::Run(run), .. }) if run.is_image())
         };
         // Tests run in the directory of the crate.
-        for file in ["-", "web.toml", "./web", "/etc/web", "jobs/web.json", "build.rs"] {
+        for file in ["-", "web.toml", "./web", "/etc/web", "jobs/web.json", "COMPOSE.YAML", "build.rs"] {
             assert!(!is_image(&[file]), "{file}");
         }
         for image in ["hello:1", "alpine", "ghcr.io/ann/tool:v1.2", "python:3.12"] {

@@ -51,6 +51,12 @@ impl Targets {
     }
 }
 
+/// Whether a word ends like the name of a file that covey reads, in any case.
+pub(super) fn has_file_extension(word: &str) -> bool {
+    let word = word.to_ascii_lowercase();
+    FILE_ENDINGS.iter().any(|ending| word.ends_with(ending))
+}
+
 /// One name on the command line. Its form alone decides whether it is a file.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub(crate) enum Name {
@@ -78,7 +84,7 @@ impl FromStr for Name {
             return parse_job(stack).map(Name::Stack);
         }
         let is_file = text == "-"
-            || FILE_ENDINGS.iter().any(|ending| text.ends_with(ending))
+            || has_file_extension(text)
             || PATH_BEGINNINGS.iter().any(|beginning| text.starts_with(beginning));
         if is_file {
             return Ok(Name::File(text.to_owned()));

@@ -183,7 +183,7 @@ impl fmt::Display for Target {
 }
 
 pub(crate) fn is_configuration(path: &str) -> bool {
-    Path::new(path).extension().is_some_and(|end| end == "star")
+    Path::new(path).extension().is_some_and(|end| end.eq_ignore_ascii_case("star"))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, env, ffi::OsString, path::Path};
 
 use api::{JobName, calls, documents::job::JobSummary};
 use compose::{Outline, ServiceName};
+use jobtext::source::is_yaml;
 use model::job::stack::STACK_LABEL;
 
 use super::run::default_file::{default_files, files_if_any, files_in};
@@ -180,8 +181,8 @@ pub(crate) fn into_run(mut args: Up) -> Result<Run, Failure> {
         // A local builder would read the disk itself.
         args.compose.builder = Some(Builder::Cell);
     }
-    let is_yaml = |word: &String| word.ends_with(".yaml") || word.ends_with(".yml");
-    let has_project = args.file.iter().chain(&args.words).any(is_yaml) || files_if_any().is_some();
+    let has_project =
+        args.file.iter().chain(&args.words).any(|word| is_yaml(word)) || files_if_any().is_some();
     let is_file = |word: &String| {
         // A program that was built in the folder often has the name of its service.
         let job = JobName { owner: None, name: word.clone() };
