@@ -230,14 +230,14 @@ pub(crate) enum Verb {
     Report(nouns::Report),
 }
 
-/// List the tasks of one job, or of all jobs
+/// List the tasks of a job, of a stack, or of all jobs
 ///
 /// Tasks that have ended are shown only with --all, with --json, or if you name a job. A truncated reason
 /// ends with …; `covey why` and -o wide show it in full.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey task ls\n  covey task ls web -o wide")]
 pub(crate) struct Tasks {
-    /// NAME or OWNER/NAME [default: all jobs]
+    /// A job or a stack, as NAME or OWNER/NAME [default: all jobs]
     #[arg(value_name = "JOB", value_parser = values::names::parse_job)]
     pub(crate) job: Option<JobName>,
     /// Only the tasks of jobs with these labels: team=shop,tier!=db

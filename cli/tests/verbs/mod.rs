@@ -3,6 +3,7 @@
 mod advise;
 mod cell;
 mod changes;
+mod compose;
 mod context;
 mod fake_agent;
 mod follow;

@@ -6,12 +6,12 @@ use std::{collections::BTreeSet, time::SystemTime};
 
 use api::{
     EventsCall, calls,
-    documents::doctor::Doctor,
+    documents::{doctor::Doctor, job::JobSummary},
     observe::{series::UsageSinceCall, sql::SqlCall},
 };
 use model::{error::ErrorCode, problem::SeverityWord};
 use query::examples::EXAMPLES;
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub(crate) use self::jobs::{print_urls, ps, show};
 use crate::{
@@ -30,16 +30,30 @@ use crate::{
 pub(crate) async fn tasks(args: args::Tasks, session: &Session) -> Result<(), Failure> {
     let args::Tasks { job, selector, all, wide } = args;
     let all = all || job.is_some();
-    let mut document = session.ask(calls::ListTasks { job }).await?;
+    let mut document = match (session.ask(calls::ListTasks { job: job.clone() }).await, job) {
+        (Err(why), Some(stack)) if why.is_not_found() => {
+            let mut jobs = session.read(calls::ListJobs {}).await?.items;
+            jobs.retain(|job| job.is_member_of(&stack.key(output::current_user())));
+            if jobs.is_empty() {
+                return Err(why);
+            }
+            let mut document = session.ask(calls::ListTasks { job: None }).await?;
+            retain_tasks_of(&jobs, &mut document);
+            document
+        }
+        (response, _) => response?,
+    };
     if let Some(selector) = selector {
         let mut jobs = session.read(calls::ListJobs {}).await?.items;
         jobs.retain(|job| selector.matches(job));
-        let names: BTreeSet<_> = jobs.iter().map(|job| (Some(&*job.owner), Some(&*job.name))).collect();
-        document::retain(&mut document, |task| {
-            names.contains(&(task["owner"].as_str(), task["job"].as_str()))
-        });
+        retain_tasks_of(&jobs, &mut document);
     }
     session.out.print(&document, |tasks| output::tasks(tasks, all, wide.is_wide(), SystemTime::now()))
+}
+
+fn retain_tasks_of(jobs: &[JobSummary], tasks: &mut Value) {
+    let names: BTreeSet<_> = jobs.iter().map(|job| (Some(&*job.owner), Some(&*job.name))).collect();
+    document::retain(tasks, |task| names.contains(&(task["owner"].as_str(), task["job"].as_str())));
 }
 
 async fn task(task: TaskName, session: &Session) -> Result<(), Failure> {
