@@ -141,6 +141,21 @@ pub struct Input {
     pub overrides: BTreeMap<String, String>,
     /// Whether Traefik's labels become public domains. Set this only if the user reviews the jobs before they run.
     pub converts_traefik_labels: bool,
+    pub rules: JobRules,
+}
+
+/// What the converter needs to know about jobs, whose model this crate must not depend on.
+#[derive(Debug, Clone, Copy)]
+pub struct JobRules {
+    /// Whether the key at this path, or an item of its list, takes this number or boolean. Otherwise it gets text.
+    pub takes: fn(&[&str], &Value) -> bool,
+}
+
+impl Default for JobRules {
+    /// Allows everything.
+    fn default() -> Self {
+        JobRules { takes: |_, _| true }
+    }
 }
 
 /// Information from the cell that the conversion needs.

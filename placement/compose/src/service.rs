@@ -25,7 +25,7 @@ use self::{
     process::{pairs, words},
 };
 use crate::{
-    ALL_SERVICES, Build, Disk, Facts, HeldVolume, Job,
+    ALL_SERVICES, Build, Disk, Facts, HeldVolume, Job, JobRules,
     message::{Message, Place, Result},
     paths::{self, NodePath, PATHS_KEY, PER_NODE},
     units::{self, job_name, literal},
@@ -52,6 +52,7 @@ pub(crate) struct Project<'a> {
     pub(crate) disk: &'a dyn Disk,
     pub(crate) facts: &'a Facts,
     pub(crate) converts_traefik_labels: bool,
+    pub(crate) rules: JobRules,
     pub(crate) variables: Variables,
     pub(crate) notes: Vec<Message>,
     pub(crate) secrets: BTreeMap<String, Vec<u8>>,
@@ -299,7 +300,7 @@ impl<'a> Service<'a> {
         note_ignored(node, project)?;
         let own: Vec<&Node> =
             [project.top, node].into_iter().filter_map(|node| node.get("x-covey")).collect();
-        own.iter().try_for_each(|keys| self.override_keys(&mut Vec::new(), keys))?;
+        own.iter().try_for_each(|keys| self.override_keys(&mut Vec::new(), keys, project.rules))?;
         // This follows `x-covey`, whose `require` replaces the whole list.
         if let Some(name) = self.folder_node.take() {
             self.push(&["require"], format!("node={name}"), &node.at);
@@ -333,7 +334,7 @@ impl<'a> Service<'a> {
     }
 
     /// Applies `x-covey`, which contains job file keys.
-    fn override_keys<'n>(&mut self, path: &mut Vec<&'n str>, keys: &'n Node) -> Result {
+    fn override_keys<'n>(&mut self, path: &mut Vec<&'n str>, keys: &'n Node, rules: JobRules) -> Result {
         for (key, node) in keys.entries()? {
             path.push(key);
             if !matches!(node.data, Data::Map(_)) {
@@ -359,18 +360,14 @@ impl<'a> Service<'a> {
                         return node.at.refuse(format!("`{PATHS_KEY}` cannot be `{other}`"), hint);
                     }
                 },
-                Data::Map(_) => self.override_keys(path, node)?,
+                Data::Map(_) => self.override_keys(path, node, rules)?,
                 // As in `command`, Compose has resolved the variables, and any `$` that remains is for the shell.
                 Data::List(words) if path[..] == ["backup", "dump"] => {
                     let words: Result<Vec<String>> =
                         words.iter().map(|word| word.text().map(literal)).collect();
                     self.set(path, words?, &node.at);
                 }
-                _ => self.set(
-                    path,
-                    to_json_value(node, path.contains(&"env") || path.contains(&"labels")),
-                    &node.at,
-                ),
+                _ => self.set(path, to_json_value(node, path, rules), &node.at),
             }
             path.pop();
         }
@@ -521,19 +518,19 @@ impl<'a> Service<'a> {
     }
 }
 
-/// Converts an `x-covey` value to JSON. Scalars and list items that look like numbers or booleans get those
-/// types, unless `as_text` is set.
-fn to_json_value(node: &Node, as_text: bool) -> Value {
+/// Converts the `x-covey` value at `path` to JSON. The key decides on a scalar's type, because a variable is always text.
+fn to_json_value(node: &Node, path: &[&str], rules: JobRules) -> Value {
     match &node.data {
         Data::Null => Value::Null,
         Data::Text(text) => match text.parse() {
-            Ok(typed @ (Value::Number(_) | Value::Bool(_))) if !as_text => typed,
+            Ok(typed @ (Value::Number(_) | Value::Bool(_))) if (rules.takes)(path, &typed) => typed,
             _ => text.as_str().into(),
         },
-        Data::List(items) => items.iter().map(|item| to_json_value(item, as_text)).collect(),
-        Data::Map(entries) => {
-            entries.iter().map(|(key, node)| (key.clone(), to_json_value(node, key == "mode"))).collect()
-        }
+        Data::List(items) => items.iter().map(|item| to_json_value(item, path, rules)).collect(),
+        Data::Map(entries) => entries
+            .iter()
+            .map(|(key, node)| (key.clone(), to_json_value(node, &[path, &[key.as_str()]].concat(), rules)))
+            .collect(),
     }
 }
 

@@ -38,6 +38,7 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
         disk,
         facts,
         converts_traefik_labels: input.converts_traefik_labels,
+        rules: input.rules,
         variables,
         notes: Vec::new(),
         secrets: BTreeMap::new(),

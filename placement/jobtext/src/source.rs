@@ -19,7 +19,7 @@ use model::error::{ErrorCode, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{blame::refused_key, words::reword_refusal};
+use crate::{blame::refused_key, stack::RULES, words::reword_refusal};
 
 /// The value of `PWD` in the cell. It stands for the folder of the main file.
 const FOLDER: &str = "/source";
@@ -197,6 +197,7 @@ impl Recorded {
             variables: environment,
             stored: interpolated(variables),
             overrides: values_from(variables, &[VariableOrigin::Set]),
+            rules: RULES,
             ..Input::default()
         }
     }
@@ -369,6 +370,25 @@ mod tests {
         let stack = convert("{ image: 'app:${TAG}', env_file: app.env }", &values).unwrap();
         let task = &stack.jobs[0].document["task"];
         assert_eq!((&task["image"], &task["env"]), (&json!("app:7"), &json!({"A": "1", "B": "3"})));
+    }
+
+    #[test]
+    fn a_value_under_x_covey_gets_the_type_of_its_key() {
+        let service = r#"{ image: a, x-covey: { count: "${N}", before_backup: [sleep, 1], task: {
+            hostname: "${N}", init: "true", env: { A: 1.10 }, ready: { command: ["false"], failures: "${N}" },
+            process: [{ name: a, kind: side, command: ["true"], env: { A: "1" } }] } } }"#;
+        let stack = convert(service, &[("N", "2", VariableOrigin::DotEnv)]).unwrap();
+        for (pointer, wanted) in [
+            ("/count", json!(2)),
+            ("/before_backup", json!(["sleep", "1"])),
+            ("/task/hostname", json!("2")),
+            ("/task/init", json!(true)),
+            ("/task/env/A", json!("1.10")),
+            ("/task/ready", json!({"command": ["false"], "failures": 2})),
+            ("/task/process/0/env/A", json!("1")),
+        ] {
+            assert_eq!(stack.jobs[0].document.pointer(pointer), Some(&wanted), "{pointer}");
+        }
     }
 
     #[test]

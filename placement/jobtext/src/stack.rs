@@ -5,10 +5,15 @@ use api::documents::{
     sources::Diagnostic,
     volumes::Volumes,
 };
-use compose::{HeldVolume, Message, Place, Stack};
+use compose::{HeldVolume, JobRules, Message, Place, Stack};
 use model::job::{
-    Job, PathSegment, builder::CACHE_VOLUME, document::reject_removed_keys, stack::STACK_LABEL,
+    Job, PathSegment,
+    builder::CACHE_VOLUME,
+    document::reject_removed_keys,
+    keys::{Form, JOB},
+    stack::STACK_LABEL,
 };
+use serde_json::Value;
 
 use crate::{error::JobFileError, excerpt::Excerpt};
 
@@ -16,6 +21,31 @@ use crate::{error::JobFileError, excerpt::Excerpt};
 const MAX_ERRORS: usize = 20;
 /// The maximum number of errors, or of notes, in a plan.
 const MAX_DIAGNOSTICS: usize = 100;
+
+/// The rules for each conversion of Compose files.
+pub const RULES: JobRules = JobRules { takes: |path, value| takes(Form::Table(&JOB), path, value) };
+
+/// Whether the key at `path` below a value of this form takes a number or a boolean.
+fn takes(form: Form, path: &[&str], value: &Value) -> bool {
+    match (form, path) {
+        (Form::List(item) | Form::OneOrList(item), _) => takes(*item, path, value),
+        (Form::Map(item), [_, below @ ..]) => takes(*item, below, value),
+        (
+            Form::Table(keys)
+            | Form::Named(keys)
+            | Form::FlagOr(keys)
+            | Form::WholeOr(keys)
+            | Form::AmountOr(keys)
+            | Form::ChoiceOr(_, keys),
+            [name, below @ ..],
+        ) => keys.known.iter().find(|key| key.name == *name).is_none_or(|key| takes(key.form, below, value)),
+        (Form::Flag | Form::FlagOr(_) | Form::FlagOrTexts, _) => value.is_boolean(),
+        (Form::Whole | Form::WholeOr(_) | Form::Amount | Form::AmountOr(_) | Form::Time, _) => {
+            value.is_number()
+        }
+        _ => false,
+    }
+}
 
 /// Selects the volumes that the owner's stacks can use.
 pub fn held_volumes(all: Vec<Volumes>, owner: &str) -> Vec<HeldVolume> {

@@ -31,7 +31,7 @@ use compose::{Facts, HeldVolume, ImageFacts, Input, Job, Message, OtherJob, Pred
 use futures_util::{StreamExt as _, stream};
 use jobtext::{
     source::is_yaml,
-    stack::{check, check_names, error_at, held_volumes, located},
+    stack::{RULES, check, check_names, error_at, held_volumes, located},
 };
 use ledger::Origin;
 use model::{error::ErrorCode, job::stack::STACK_LABEL};
@@ -342,6 +342,7 @@ fn input(request: &Request<'_>, purpose: Purpose) -> Result<(Input, PathBuf), Fa
         variables: default_pwd.into_iter().chain(variables.filter(|_| within.is_none())).collect(),
         renames_builds: within.is_some(),
         converts_traefik_labels: purpose == Purpose::Convert,
+        rules: RULES,
         ..Input::default()
     };
     Ok((input, directory.join(absolute.file_name().unwrap_or_default())))
