@@ -149,12 +149,14 @@ pub struct Input {
 pub struct JobRules {
     /// Whether the key at this path, or an item of its list, takes this number or boolean. Otherwise it gets text.
     pub takes: fn(&[&str], &Value) -> bool,
+    /// Returns the error in a job that no image could repair. It is called only to decide whether `--ignore` would help.
+    pub validate: fn(&Job) -> Option<Message>,
 }
 
 impl Default for JobRules {
     /// Allows everything.
     fn default() -> Self {
-        JobRules { takes: |_, _| true }
+        JobRules { takes: |_, _| true, validate: |_| None }
     }
 }
 

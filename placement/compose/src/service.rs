@@ -8,7 +8,7 @@ mod docker_socket;
 mod dot_dots;
 mod files;
 mod folders;
-mod ignore;
+pub(crate) mod ignore;
 pub(crate) mod mounts;
 mod nfs;
 mod ports;
@@ -48,6 +48,7 @@ pub(crate) struct Project<'a> {
     pub(crate) ignored: &'a BTreeSet<String>,
     /// The keys that were left out.
     pub(crate) left_out: BTreeSet<String>,
+    pub(crate) refused: Vec<ignore::Refused>,
     pub(crate) recreated: &'a BTreeMap<String, u64>,
     pub(crate) disk: &'a dyn Disk,
     pub(crate) facts: &'a Facts,

@@ -12,7 +12,7 @@ use crate::{
     load::{MAX_SERVICES, load, load_for_name},
     message::{Message, Result},
     paths::{self, NodePath, STAY_VOLUME, shared_path},
-    service::{Project, Service, sidecars},
+    service::{Project, Service, ignore::with_refusals, sidecars},
     units::{job_name, label},
     variables::{MissingVariable, PROJECT_NAME},
     yaml::Node,
@@ -34,6 +34,7 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
         top: &top,
         ignored: &input.ignored,
         left_out: BTreeSet::new(),
+        refused: Vec::new(),
         recreated: &input.recreated,
         disk,
         facts,
@@ -63,8 +64,11 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     if errors.is_empty() {
         errors = paths::check_other_stacks(&mut finished, &facts.other_jobs);
     }
-    if !errors.is_empty() {
-        return Err(sorted(errors));
+    if errors.is_empty() && !project.refused.is_empty() {
+        errors.extend(finished.iter().filter_map(input.rules.validate));
+    }
+    if !errors.is_empty() || !project.refused.is_empty() {
+        return Err(sorted(with_refusals(errors, project.refused)));
     }
     // A service may use the image that another one builds.
     let built: BTreeSet<_> =

@@ -392,6 +392,19 @@ mod tests {
     }
 
     #[test]
+    fn ignoring_keys_is_suggested_only_if_that_is_enough() {
+        let errors = |keys: &str| {
+            let service = format!("{{ image: a, device_cgroup_rules: ['c 188:* rw'], {keys} }}");
+            Vec::from_iter(convert(&service, &[]).unwrap_err().iter().map(Message::to_string))
+        };
+        assert!(errors("runtime: kata")[0].contains("--ignore device_cgroup_rules,runtime`"));
+        for keys in ["volumes: ['/dev:/dev']", "restart: never"] {
+            let errors = errors(keys);
+            assert!(errors.len() == 2 && !errors.concat().contains("--ignore"), "{errors:?}");
+        }
+    }
+
+    #[test]
     fn a_stack_in_place_mounts_the_paths_of_its_node_and_stays_there() {
         let text = "services:
           db: { image: pg, volumes: ['./data:/data', '../keys:/keys:ro'], x-covey: { require: [disk=ssd] } }

@@ -23,7 +23,10 @@ const MAX_ERRORS: usize = 20;
 const MAX_DIAGNOSTICS: usize = 100;
 
 /// The rules for each conversion of Compose files.
-pub const RULES: JobRules = JobRules { takes: |path, value| takes(Form::Table(&JOB), path, value) };
+pub const RULES: JobRules = JobRules {
+    takes: |path, value| takes(Form::Table(&JOB), path, value),
+    validate: |job| error_in(job, |key| key != "domain"),
+};
 
 /// Whether the key at `path` below a value of this form takes a number or a boolean.
 fn takes(form: Form, path: &[&str], value: &Value) -> bool {
@@ -84,20 +87,21 @@ pub fn check(stack: &Stack, counts: impl Fn(&str) -> bool) -> Result<(), Vec<Job
 
 /// Like [`check`], but returns the errors in the converter's form.
 pub fn invalid_jobs(stack: &Stack, counts: impl Fn(&str) -> bool) -> Vec<Message> {
-    let invalid = |job: &compose::Job| {
-        let error =
-            reject_removed_keys(&job.document).and_then(|()| Job::from_submission(&job.document)).err()?;
-        let step = |step: &PathSegment| match step {
-            PathSegment::Key(key) => key.clone(),
-            PathSegment::Index(index) => index.to_string(),
-        };
-        let path: Vec<String> = error.path.iter().map(step).collect();
-        let text = format!("{}: {}", job.name_key(&path.join(".")), job.reword(&error.message));
-        let hint = error.hint.map(|hint| job.reword(&hint));
-        let place = job.place_of(&path).clone();
-        path.first().is_none_or(|key| counts(key)).then_some(Message { place, text, hint })
+    stack.jobs.iter().filter_map(|job| error_in(job, &counts)).take(MAX_ERRORS).collect()
+}
+
+fn error_in(job: &compose::Job, counts: impl Fn(&str) -> bool) -> Option<Message> {
+    let error =
+        reject_removed_keys(&job.document).and_then(|()| Job::from_submission(&job.document)).err()?;
+    let step = |step: &PathSegment| match step {
+        PathSegment::Key(key) => key.clone(),
+        PathSegment::Index(index) => index.to_string(),
     };
-    stack.jobs.iter().filter_map(invalid).take(MAX_ERRORS).collect()
+    let path: Vec<String> = error.path.iter().map(step).collect();
+    let text = format!("{}: {}", job.name_key(&path.join(".")), job.reword(&error.message));
+    let hint = error.hint.map(|hint| job.reword(&hint));
+    let place = job.place_of(&path).clone();
+    path.first().is_none_or(|key| counts(key)).then_some(Message { place, text, hint })
 }
 
 /// Gives the converter's errors or notes the form that the HTTP API returns.
