@@ -1,10 +1,12 @@
 //! How commands find a Compose project, and what they ask the cell to do with its services.
 
+use std::fs;
+
 use api::{Call, calls};
 use model::error::ErrorCode;
 use serde_json::{Value, json};
 
-use super::fake_agent::{FakeAgent, end, item, refuse};
+use super::fake_agent::{FakeAgent, Finished, end, item, refuse};
 
 fn job(name: &str, state: &str) -> Value {
     json!({"owner": "root", "name": name, "state": state, "labels": {"stack": "shop"}})
@@ -25,4 +27,41 @@ fn the_tasks_of_a_stack_are_those_of_its_jobs() {
     let listed = fake.covey(&["task", "ls", "root/shop", "--json"]).json();
     assert_eq!(listed["items"], json!([{"owner": "root", "job": "shop-web"}]));
     assert!(fake.covey(&["task", "ls", "absent"]).err.contains("no such job"));
+}
+
+/// Runs covey in the folder of the agent's files. The line may begin with variables.
+fn in_folder(fake: &FakeAgent, line: &str) -> Finished {
+    let words: Vec<&str> = line.split(' ').collect();
+    let variables: Vec<_> = words.iter().map_while(|word| word.split_once('=')).collect();
+    let mut command = fake.command(&words[variables.len()..]);
+    Finished::of(command.envs(variables).current_dir(fake.socket().parent().unwrap()).output().unwrap())
+}
+
+#[test]
+fn the_settings_of_compose_choose_the_files() {
+    let fake = FakeAgent::new(|_, _| vec![refuse(ErrorCode::Invalid, "unknown call", None)]);
+    fake.file("compose.yaml", "{name: shop, services: {web: {image: base}}}");
+    fake.file("compose.override.yaml", "services: {web: {image: debug}}");
+    fake.file("prod.yaml", "services: {web: {image: prod}}");
+    fake.file("prod.env", "COMPOSE_FILE=compose.yaml:prod.yaml");
+    fs::create_dir(fake.socket().with_file_name("deploy")).unwrap();
+    fake.file("deploy/.env", "A=near\nB=near");
+    fake.file("deploy/c.yaml", "services: {web: {image: $A-$B}}");
+    for (env, line, image) in [
+        ("", "compose images", "debug"),
+        ("", "compose -f compose.yaml images", "base"),
+        ("", "up --only=images -f compose.yaml", "base"),
+        ("", "compose --env-file prod.env images", "prod"),
+        ("", "COMPOSE_ENV_FILES=prod.env compose images", "prod"),
+        ("COMPOSE_FILE=compose.yaml", "up --only=images", "base"),
+        ("COMPOSE_FILE=compose.yaml:prod.yaml", "up --only=images web", "prod"),
+        ("COMPOSE_FILE=prod.yaml", "COMPOSE_FILE=compose.yaml compose images", "base"),
+        ("COMPOSE_FILE=prod.yaml", "COMPOSE_DISABLE_ENV_FILE=true compose images", "debug"),
+        ("COMPOSE_FILE=compose.yaml,prod.yaml\nCOMPOSE_PATH_SEPARATOR=,", "compose images", "prod"),
+        ("COMPOSE_FILE=deploy/c.yaml\nA=here\nCOMPOSE_PROJECT_NAME=", "compose images", "here-near"),
+    ] {
+        fake.file(".env", env);
+        let done = in_folder(&fake, line);
+        assert_eq!(done.out.trim(), image, "{env}: {line}: {done:?}");
+    }
 }

@@ -32,11 +32,12 @@ use std::{
 use serde_json::Value;
 
 pub use self::{
+    load::environment,
     message::{Message, Place, Source, clean_path},
     service::mounts::volume_names,
     stack::{Outline, ServiceName, convert, missing_variables, outline, stack_name},
     units::job_name,
-    variables::MissingVariable,
+    variables::{MissingVariable, is_enabled},
     words::Advice,
 };
 
@@ -47,6 +48,8 @@ pub const UNSET_HINT: &str = "set it in the environment, or in the file .env";
 /// What to do if a server lacks a file, or would have to build an image.
 pub const NEEDS_CLIENT_HINT: &str =
     "deploy the stack from a git URL, or with `covey up` on a machine that has its files";
+/// The variable that lists the Compose files.
+pub const FILES_VARIABLE: &str = "COMPOSE_FILE";
 /// The key in [`Input::recreated`] that stands for all services.
 pub const ALL_SERVICES: &str = "*";
 
@@ -113,11 +116,24 @@ pub enum Content {
     Variables,
 }
 
+/// How the Compose files were chosen.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum ChosenBy {
+    /// A single file is merged with the override file beside it.
+    #[default]
+    Convention,
+    /// The option `-f` has named all files.
+    Option,
+    /// [`FILES_VARIABLE`] has named all files, for a command in this folder. The folder's `.env` applies too.
+    Variable(PathBuf),
+}
+
 /// The files and options for a conversion.
 #[derive(Debug, Clone, Default)]
 pub struct Input {
     /// The Compose files. Later files override earlier ones.
     pub files: Vec<PathBuf>,
+    pub chosen_by: ChosenBy,
     /// The name of the first file's directory, which is the default stack name.
     pub directory: String,
     /// An explicit stack name, which takes precedence over all others.

@@ -8,11 +8,11 @@ use std::{
 };
 
 use crate::{
-    Content, Disk, Input,
+    ChosenBy, Content, Disk, FILES_VARIABLE, Input,
     budget::Budget,
     merge::{merge, normalize, remove_resets},
-    message::{Place, Result, Source},
-    variables::{PROJECT_NAME, Variables},
+    message::{Message, Place, Result, Source},
+    variables::{PROJECT_NAME, Variables, is_enabled},
     yaml::{self, Data, Node},
 };
 
@@ -40,6 +40,40 @@ pub(crate) fn load_for_name(input: &Input, disk: &dyn Disk) -> Result<(Node, Var
     load_files(input, disk, true)
 }
 
+/// Returns the client's variables together with those of `.env` or [`Input::env_files`]. Reads no Compose file.
+///
+/// # Errors
+/// Fails if a file with variables cannot be read or is invalid.
+pub fn environment(input: &Input, disk: &dyn Disk) -> Result<BTreeMap<String, String>, Vec<Message>> {
+    let mut variables = Variables::new(input.variables.clone());
+    let mut values = read_defaults(input, disk, &mut variables).map_err(|error| vec![error])?;
+    values.append(&mut variables.values);
+    Ok(values)
+}
+
+/// Reads `.env`, or the files that replace it. Later files take precedence.
+fn read_defaults(
+    input: &Input,
+    disk: &dyn Disk,
+    variables: &mut Variables,
+) -> Result<BTreeMap<String, String>> {
+    let base = input.files.first().map_or(Path::new(""), |first| directory(first));
+    let mut paths = input.env_files.clone();
+    if paths.is_empty() && !is_enabled(&input.variables, "COMPOSE_DISABLE_ENV_FILE") {
+        paths.push(base.join(".env"));
+        if let ChosenBy::Variable(folder) = &input.chosen_by {
+            paths.push(folder.join(".env"));
+        }
+        paths.dedup_by_key(|path| crate::clean_path(path));
+        paths.retain(|path| disk.has_file(path, Content::Defaults));
+    }
+    let mut values = BTreeMap::new();
+    for path in &paths {
+        variables.read_file(&read(disk, Content::Defaults, path, base, None)?, false, &mut values)?;
+    }
+    Ok(values)
+}
+
 fn load_files(input: &Input, disk: &dyn Disk, is_lenient: bool) -> Result<(Node, Variables)> {
     let first = input.files.first().map_or(Path::new(""), |file| file);
     let base = directory(first);
@@ -48,15 +82,12 @@ fn load_files(input: &Input, disk: &dyn Disk, is_lenient: bool) -> Result<(Node,
     variables.overrides.clone_from(&input.overrides);
     let budget = disk.has_budget().then(Budget::default);
     let mut loader = Loader { disk, variables, extended: BTreeMap::new(), included: Vec::new(), budget };
-    let usual = Some(base.join(".env"))
-        .filter(|path| input.env_files.is_empty() && disk.has_file(path, Content::Defaults));
-    // The environment takes precedence, followed by the last file.
-    let mut values = BTreeMap::new();
-    for path in input.env_files.iter().chain(&usual) {
-        loader.variables.read_file(&read(disk, Content::Defaults, path, base, None)?, false, &mut values)?;
-    }
+    let mut values = read_defaults(input, disk, &mut loader.variables)?;
     // Only the results of these files matter, not the variables from which they were computed.
     loader.variables.used.get_mut().clear();
+    if matches!(input.chosen_by, ChosenBy::Variable(_)) {
+        loader.variables.used.get_mut().insert(FILES_VARIABLE.to_owned());
+    }
     for (name, value) in &input.stored {
         values.entry(name.clone()).or_insert_with(|| value.clone());
     }
@@ -65,12 +96,14 @@ fn load_files(input: &Input, disk: &dyn Disk, is_lenient: bool) -> Result<(Node,
     values.append(&mut loader.variables.values);
     values.extend(input.overrides.clone());
     values.extend(input.stack.iter().map(|name| (PROJECT_NAME.into(), name.to_lowercase())));
+    values.retain(|name, value| name != PROJECT_NAME || !value.is_empty());
     let is_named = values.contains_key(PROJECT_NAME);
     let usual_name = input.directory.to_lowercase();
     values.entry(PROJECT_NAME.into()).or_insert_with(|| usual_name.clone());
     loader.variables.values = values;
     let mut beside = ["yml", "yaml"].into_iter().filter_map(|ending| override_of(first, ending));
-    let beside = beside.find(|path| input.files.len() == 1 && disk.is_directory(path) == Some(false));
+    let takes_override = input.files.len() == 1 && input.chosen_by == ChosenBy::Convention;
+    let beside = beside.find(|path| takes_override && disk.is_directory(path) == Some(false));
     let mut all = loader.file(first, base, None)?;
     for path in input.files.iter().skip(1).chain(&beside) {
         merge("", &mut all, loader.file(path, base, None)?);

@@ -250,6 +250,13 @@ impl Variables {
     }
 }
 
+/// Whether a setting such as `COMPOSE_REMOVE_ORPHANS` is switched on.
+pub fn is_enabled(values: &BTreeMap<String, String>, name: &str) -> bool {
+    values
+        .get(name)
+        .is_some_and(|value| ["1", "t", "true", "y"].contains(&value.trim().to_lowercase().as_str()))
+}
+
 /// Splits a line of an environment file into the name and the text of the value. Returns `None` if the name is invalid.
 fn split_line(line: &str, raw: bool) -> Option<(&str, Option<&str>)> {
     if raw {

@@ -31,9 +31,9 @@ pub(super) fn run(mut args: Run, contexts: &[String], out: &Output) -> Result<()
         // A mistyped name or an expired login must not end the release halfway. This sends nothing.
         connect(None, None, Some(name.as_str()), false)?;
     }
-    args.sources.append(&mut args.file);
+    args.gather_sources();
     if args.sources.is_empty() {
-        args.sources = jobs::run::default_file::default_files()?;
+        args.sources = jobs::run::default_file::default_files(&args.compose.env_file)?;
     }
     // The first cell makes this check itself, before anything has changed.
     for name in contexts.iter().skip(1) {

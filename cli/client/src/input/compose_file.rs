@@ -8,12 +8,12 @@ mod disk;
 mod in_place;
 mod record;
 pub(crate) mod services;
+pub(crate) mod settings;
 pub(crate) mod stored;
 pub(crate) mod within;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    env,
     path::{self, PathBuf},
 };
 
@@ -27,7 +27,7 @@ use api::{
         volumes::Volumes,
     },
 };
-use compose::{Facts, HeldVolume, ImageFacts, Input, Job, Message, OtherJob, Predecessor, Stack};
+use compose::{ChosenBy, Facts, HeldVolume, ImageFacts, Input, Job, Message, OtherJob, Predecessor, Stack};
 use futures_util::{StreamExt as _, stream};
 use jobtext::{
     source::is_yaml,
@@ -325,25 +325,26 @@ fn input(request: &Request<'_>, purpose: Purpose) -> Result<(Input, PathBuf), Fa
     within.map(|within| within.resolve(&absolute)).transpose().map_err(unreadable)?;
     // Resolve only the directory. If the file is a symbolic link, the link's own directory names the stack.
     let directory = absolute.parent().unwrap_or(&absolute).canonicalize().map_err(unreadable)?;
-    let variables =
-        env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    // `sudo` removes the variable, which would turn `$PWD/data` into the node's `/data`.
-    let working_directory = env::current_dir().ok().filter(|_| cfg!(unix));
-    let default_pwd = working_directory.map(|path| ("PWD".to_owned(), path.to_string_lossy().into_owned()));
+    // `covey compose` passes its files on with `--file`, even if it has found them itself.
+    let options = services::CHOSEN.get().map_or(request.options, |chosen| &chosen.options);
+    let chosen_by = match settings::files(&settings::folder(), &options.env_file) {
+        Ok(Some(files)) if files == request.files => ChosenBy::Variable(settings::folder()),
+        _ if options.has_all_files || request.files.len() > 1 => ChosenBy::Option,
+        _ => ChosenBy::Convention,
+    };
     let sharing = request.options.copy.as_ref().filter(|copy| copy.shares_images);
     let input = Input {
         images_of: sharing.map(|copy| copy.original.name.clone()),
         files: request.files.iter().map(PathBuf::from).collect(),
+        chosen_by,
         directory: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         stack: request.options.stack.clone(),
         profiles: request.options.profile.clone(),
         ignored: request.options.ignore.iter().cloned().collect(),
-        env_files: request.options.env_file.clone(),
-        variables: default_pwd.into_iter().chain(variables.filter(|_| within.is_none())).collect(),
         renames_builds: within.is_some(),
         converts_traefik_labels: purpose == Purpose::Convert,
         rules: RULES,
-        ..Input::default()
+        ..settings::of_client(&request.options.env_file)
     };
     Ok((input, directory.join(absolute.file_name().unwrap_or_default())))
 }

@@ -472,6 +472,22 @@ fn a_plan_shows_at_its_line_what_the_change_is_rejected_for() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn a_deployment_that_lacks_the_stacks_choice_of_files_is_refused() {
+    let (node, ann) = start();
+    let dir = node.dir.path().join("shop");
+    write(&dir, "compose.yaml", "services: { web: { image: 'hello:1', scale: 0 } }");
+    write(&dir, "compose.override.yaml", "services: { web: { environment: [MODE=debug] } }");
+    let settings = write(&dir, ".env", "COMPOSE_FILE=compose.yaml");
+    let covey = |words: &[&str]| text(&ann.command(words).current_dir(&dir).output().unwrap());
+    assert!(covey(&["up"]).contains("created shop-web"));
+    fs::remove_file(settings).unwrap();
+    assert!(covey(&["up"]).contains("was deployed with COMPOSE_FILE=compose.yaml"));
+    assert!(covey(&["up", "--overwrite"]).contains("changed shop-web"));
+    assert!(covey(&["up"]).contains("is unchanged"));
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn an_install_script_names_services_and_deploys_only_those() {
     let node = Node::start("cpu=2,memory=2GiB");
     let file_with = |value: u32| {

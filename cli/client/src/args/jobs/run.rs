@@ -127,6 +127,12 @@ impl Run {
         RunAll { again: self.again, force: self.force, ..RunAll::new(jobs, self.owner.clone()) }
     }
 
+    /// Moves the files of `-f` to the sources.
+    pub(crate) fn gather_sources(&mut self) {
+        self.compose.has_all_files |= !self.file.is_empty();
+        self.sources.append(&mut self.file);
+    }
+
     /// Returns the overrides of `--set` and `--count`.
     pub(crate) fn sets(&self) -> Vec<DocumentOverride> {
         self.set.iter().cloned().chain(self.count.map(DocumentOverride::count)).collect()

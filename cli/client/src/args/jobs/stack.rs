@@ -26,6 +26,9 @@ pub(crate) struct ComposeOptions {
     // Only `covey up` selects services.
     #[arg(skip)]
     pub(crate) selection: super::up::Selection,
+    /// Whether `-f` has named the files, so that no override file is added.
+    #[arg(skip)]
+    pub(crate) has_all_files: bool,
     #[arg(skip)]
     pub(crate) copy: Option<Box<ForCopy>>,
     /// The commit that the release records, instead of the one that git reports.

@@ -65,7 +65,7 @@ pub(crate) struct Up {
     force: bool,
     /// Stop the services that the files no longer describe
     #[arg(long, visible_alias = "remove-orphans")]
-    prune: bool,
+    pub(crate) prune: bool,
     /// Undo changes that were made outside of your files, such as a `covey set`
     #[arg(long)]
     overwrite: bool,

@@ -1,6 +1,6 @@
 //! Lets commands name the services of the Compose project in the current folder.
 
-use std::{collections::BTreeMap, env, ffi::OsString, path::Path};
+use std::{collections::BTreeMap, ffi::OsString, path::Path};
 
 use api::{JobName, calls, documents::job::JobSummary};
 use compose::{Outline, ServiceName};
@@ -25,8 +25,8 @@ use crate::{
     failure::Failure,
     input::compose_file::{
         self, Request,
-        services::{CHOSEN, Chosen, outline, run_step},
-        within,
+        services::{CHOSEN, Chosen, environment, outline, run_step},
+        settings, within,
     },
     output::{current_user, printable},
     session::Session,
@@ -35,10 +35,14 @@ use crate::{
 /// Makes the project of a `covey compose` line the one that all commands mean. Returns the translated command.
 pub(crate) fn choose(mut call: Call) -> Result<Vec<OsString>, Failure> {
     if call.needs_files() {
+        if let Some(directory) = call.directory.as_ref().filter(|_| call.files.is_empty()) {
+            call.files = settings::files(directory, &call.project.env_file)?.unwrap_or_default();
+        }
+        call.project.has_all_files = !call.files.is_empty();
         if call.files.is_empty() {
             call.files = match &call.directory {
-                Some(directory) if env::var_os("COMPOSE_FILE").is_none() => files_in(directory)?,
-                _ => default_files()?,
+                Some(directory) => files_in(directory)?,
+                None => default_files(&call.project.env_file)?,
             };
         }
         if !compose_file::is_compose(&call.files)? {
@@ -62,7 +66,7 @@ pub(crate) fn current() -> Result<Option<Outline>, Failure> {
     if let Some(chosen) = CHOSEN.get() {
         return outline(&chosen.files, &chosen.options).map(Some);
     }
-    Ok(files_if_any().and_then(|files| outline(&files, &Default::default()).ok()))
+    Ok(files_if_any(&[]).and_then(|files| outline(&files, &Default::default()).ok()))
 }
 
 fn find<'a>(project: &'a Outline, name: &str) -> Result<&'a ServiceName, Failure> {
@@ -181,8 +185,8 @@ pub(crate) fn into_run(mut args: Up) -> Result<Run, Failure> {
         // A local builder would read the disk itself.
         args.compose.builder = Some(Builder::Cell);
     }
-    let has_project =
-        args.file.iter().chain(&args.words).any(|word| is_yaml(word)) || files_if_any().is_some();
+    let has_project = args.file.iter().chain(&args.words).any(|word| is_yaml(word))
+        || files_if_any(&args.compose.env_file).is_some();
     let is_file = |word: &String| {
         // A program that was built in the folder often has the name of its service.
         let job = JobName { owner: None, name: word.clone() };
@@ -191,10 +195,14 @@ pub(crate) fn into_run(mut args: Up) -> Result<Run, Failure> {
             || (Path::new(word).exists() && !Path::new(word).is_dir() && !is_service(&job))
     };
     let (mut files, services): (Vec<String>, Vec<String>) = args.words.iter().cloned().partition(is_file);
+    args.compose.has_all_files = !args.file.is_empty();
     files.append(&mut args.file);
-    args.file = if files.is_empty() { default_files()? } else { files };
+    args.file = if files.is_empty() { default_files(&args.compose.env_file)? } else { files };
     if args.within.is_some() && !compose_file::is_compose(&args.file)? {
         return Err(Failure::Arguments("the name of a Compose file must end in .yaml or .yml".into()));
+    }
+    if compose_file::is_compose(&args.file)? {
+        args.prune |= compose::is_enabled(&environment(&args.file, &args.compose)?, "COMPOSE_REMOVE_ORPHANS");
     }
     let mut jobs = Vec::new();
     let mut counts = BTreeMap::new();

@@ -48,9 +48,9 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
             "a command and options such as -p, -e and --name need `covey run IMAGE`; for a file, use --set";
         return Err(Failure::Arguments(message.into()));
     }
-    args.sources.append(&mut args.file);
+    args.gather_sources();
     if args.sources.is_empty() {
-        args.sources = default_file::default_files()?;
+        args.sources = default_file::default_files(&args.compose.env_file)?;
     }
     let sets = args.sets();
     let prepared = if compose_file::is_compose(&args.sources)? {

@@ -37,7 +37,7 @@ use crate::{
 pub(crate) async fn diff(args: Diff, session: &Session) -> Result<(), Failure> {
     let (mut files, targets) = args.split().map_err(Failure::Arguments)?;
     if files.is_empty() && targets.is_empty() {
-        files = default_files()?;
+        files = default_files(&[])?;
     }
     if files.is_empty() {
         if args.owner.is_some() {

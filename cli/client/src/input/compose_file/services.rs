@@ -1,6 +1,9 @@
 //! The services of a Compose project, and the part of a stack that `covey up SERVICE` deploys.
 
-use std::{collections::BTreeSet, sync::OnceLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::OnceLock,
+};
 
 use api::calls;
 use compose::{Facts, Job, Outline, Stack};
@@ -37,6 +40,15 @@ pub(crate) fn outline(files: &[String], options: &ComposeOptions) -> Result<Outl
     let (input, first) = input(&request, Purpose::Show)?;
     let disk = RealDisk::of(&input, &first);
     compose::outline(&input, &disk).map_err(failure)
+}
+
+/// Returns the client's variables, together with those of the project's `.env`.
+pub(crate) fn environment(
+    files: &[String],
+    options: &ComposeOptions,
+) -> Result<BTreeMap<String, String>, Failure> {
+    let (input, first) = input(&Request::new(files, options), Purpose::Show)?;
+    compose::environment(&input, &RealDisk::of(&input, &first)).map_err(failure)
 }
 
 /// Reduces the stack to the selected jobs and their dependencies, and applies `--pull`. Returns the other jobs.

@@ -15,7 +15,7 @@ use api::{
     calls::{self, ReleaseInputs},
     documents::sources::{StackSource, StackVariable, VariableOrigin, Variables},
 };
-use compose::{ALL_SERVICES, Facts, Input, ServiceName, Stack, clean_path};
+use compose::{ALL_SERVICES, ChosenBy, FILES_VARIABLE, Facts, Input, ServiceName, Stack, clean_path};
 use jobtext::{
     changes::{EditFate, contested_variables, describe_edit, fate_of, keep_authors, keep_edits},
     source::{Recorded, file_key, interpolated, values_from},
@@ -312,7 +312,25 @@ impl<'a> Converter<'a> {
         }
         self.input.stored = interpolated(&self.usable);
         self.input.overrides = values_from(&self.usable, &[VariableOrigin::Set]);
+        if purpose == Purpose::Run && request.options.copy.is_none() {
+            self.check_choice_of_files(request.on_changes)?;
+        }
         Ok(())
+    }
+
+    /// Fails if `COMPOSE_FILE` has chosen the stack's files, and the user has not chosen others. The default files often
+    /// include an override for development.
+    fn check_choice_of_files(&self, on_changes: OnChanges) -> Result<(), Failure> {
+        let is_by_default =
+            self.input.chosen_by == ChosenBy::Convention && on_changes != OnChanges::Overwrite;
+        let is_lost = is_by_default || self.kept.contains(FILES_VARIABLE);
+        let Some(stored) = self.input.stored.get(FILES_VARIABLE).filter(|_| is_lost) else { return Ok(()) };
+        let message = format!(
+            "the stack was deployed with {FILES_VARIABLE}={}, but this command would use other files",
+            printable(stored)
+        );
+        let hint = "add that line to .env, or name the files with -f; `covey up --overwrite` deploys your files instead";
+        Err(Failure::conflict(message, hint))
     }
 
     /// Returns who has edited the stored files on the page, if the draft has other texts.

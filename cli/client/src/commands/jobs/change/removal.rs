@@ -5,6 +5,7 @@ use api::{
     documents::{change::Changed, job::JobSummary},
     stacks,
 };
+use jobtext::source::is_yaml;
 use ledger::stacks::{FOLLOWER_SUFFIX, follower_of};
 use model::{ids::base_name, job::stack::STACK_LABEL};
 
@@ -24,7 +25,6 @@ use crate::{
         volumes::removal::Removal,
     },
     failure::Failure,
-    input::compose_file,
     output::{current_user, volumes_removed},
     session::Session,
 };
@@ -121,7 +121,7 @@ async fn removed_stack(
     let stack = match names {
         _ if args.targets.selector.is_some() => None,
         [Name::JobOrStack(stack) | Name::Stack(stack)] => Some(stack.clone()),
-        [Name::File(path)] if compose_file::is_compose(std::slice::from_ref(path))? => {
+        _ if names.iter().all(|name| matches!(name, Name::File(path) if is_yaml(path))) => {
             read_files(names, session).await?.stack
         }
         _ => None,

@@ -50,7 +50,11 @@ pub(super) fn find(args: &Run) -> Result<Option<Found>, Failure> {
         return Ok(None);
     }
     let is_file_named = !args.file.is_empty();
-    let files = if is_file_named { args.file.clone() } else { default_files().unwrap_or_default() };
+    let files = if is_file_named {
+        args.file.clone()
+    } else {
+        default_files(&args.compose.env_file).unwrap_or_default()
+    };
     if !compose_file::is_compose(&files)? {
         return Ok(None);
     }
@@ -87,6 +91,7 @@ pub(super) async fn run(mut args: Run, found: Found, session: &Session) -> Resul
     check_options(&args, session)?;
     let Found { files, service } = found;
     args.owner = args.owner.take().or_else(remembered_owner);
+    args.compose.has_all_files = !args.file.is_empty();
     args.compose.profile.extend(service.profiles);
     split_entry_point(&mut args.image);
     let has_terminal = stdin().is_terminal() && stdout().is_terminal() && !session.out.is_json();

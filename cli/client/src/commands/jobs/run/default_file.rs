@@ -10,13 +10,13 @@ use crate::{
     args::{Verb, jobs::targets::Name, short_forms::has_verb},
     commands::jobs::project,
     failure::Failure,
-    input::compose_file::within,
+    input::compose_file::{settings, within},
     os,
     output::printable,
 };
 
 /// In order of preference.
-const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
+const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
 /// Makes the Compose file the target of `logs`, `start`, `wait`, `rollback` or `down`, if `line` names none.
 ///
@@ -28,7 +28,7 @@ pub(crate) fn add_default_target(verb: &mut Verb, line: &[OsString]) -> Result<(
         Verb::Start(args) => &mut args.targets,
         Verb::Wait(args) => &mut args.targets,
         Verb::Rollback(args) if args.lacks_target() => {
-            args.add_files(find_files(advice)?);
+            args.add_files(find_files(advice, &[])?);
             return Ok(());
         }
         Verb::Rm(args) if has_verb(line, "down") => {
@@ -38,24 +38,24 @@ pub(crate) fn add_default_target(verb: &mut Verb, line: &[OsString]) -> Result<(
         _ => return Ok(()),
     };
     if targets.is_empty() {
-        targets.names = find_files(advice)?.into_iter().map(Name::File).collect();
+        targets.names = find_files(advice, &[])?.into_iter().map(Name::File).collect();
     }
     Ok(())
 }
 
-/// Returns the files in `COMPOSE_FILE`, or else the nearest Compose file.
-pub(crate) fn default_files() -> Result<Vec<String>, Failure> {
-    find_files("name a file (`covey run` also takes an image)")
+/// Returns the files in `COMPOSE_FILE`, or else the nearest Compose file. `env_files` replace `.env`.
+pub(crate) fn default_files(env_files: &[PathBuf]) -> Result<Vec<String>, Failure> {
+    find_files("name a file (`covey run` also takes an image)", env_files)
 }
 
 /// Like [`default_files`], for a command that takes the name of a stack.
 pub(crate) fn files_of_default_stack() -> Result<Vec<String>, Failure> {
-    find_files("name a stack")
+    find_files("name a stack", &[])
 }
 
 /// Returns the files that [`default_files`] would, but prints nothing.
-pub(crate) fn files_if_any() -> Option<Vec<String>> {
-    files_within().or_else(files_of_variable).or_else(|| {
+pub(crate) fn files_if_any(env_files: &[PathBuf]) -> Option<Vec<String>> {
+    settings::files(&settings::folder(), env_files).ok().flatten().or_else(files_within).or_else(|| {
         let here = env::current_dir().ok()?;
         let file =
             nearest(&here).filter(|file| file.starts_with(&here) || os::have_same_owner(file, &here))?;
@@ -74,19 +74,12 @@ pub(crate) fn files_in(directory: &Path) -> Result<Vec<String>, Failure> {
 fn files_within() -> Option<Vec<String>> {
     let root = &within::current()?.root;
     let name = NAMES.into_iter().find(|name| root.join(name).symlink_metadata().is_ok());
-    let file = root.join(name.unwrap_or(NAMES[0]));
-    let here = env::current_dir().ok().filter(|here| here == root).unwrap_or_default();
-    Some(vec![file.strip_prefix(here).unwrap_or(&file).display().to_string()])
-}
-
-fn files_of_variable() -> Option<Vec<String>> {
-    let files = env::var("COMPOSE_FILE").ok().filter(|files| !files.is_empty())?;
-    Some(env::split_paths(&files).map(|file| file.display().to_string()).collect())
+    Some(vec![settings::folder().join(name.unwrap_or(NAMES[0])).display().to_string()])
 }
 
 /// `advice` tells the user what to do if there is no file.
-fn find_files(advice: &str) -> Result<Vec<String>, Failure> {
-    if let Some(files) = files_within().or_else(files_of_variable) {
+fn find_files(advice: &str, env_files: &[PathBuf]) -> Result<Vec<String>, Failure> {
+    if let Some(files) = settings::files(&settings::folder(), env_files)?.or_else(files_within) {
         return Ok(files);
     }
     let here = env::current_dir().map_err(Failure::system("find the current directory"))?;
