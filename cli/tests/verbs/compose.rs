@@ -65,3 +65,41 @@ fn the_settings_of_compose_choose_the_files() {
         assert_eq!(done.out.trim(), image, "{env}: {line}: {done:?}");
     }
 }
+
+/// A cell without jobs, which rejects every submission.
+fn empty_cell() -> FakeAgent {
+    FakeAgent::new(|_, call| match call.metadata().name {
+        "RunAll" | "DiffJobs" => vec![refuse(ErrorCode::Denied, "submitted", None)],
+        "ShowSource" => vec![item(json!({"has_releases": true})), end()],
+        _ => vec![item(json!({"items": []})), end()],
+    })
+}
+
+/// Runs a command, and returns the request with which it submits its jobs.
+fn submission(fake: &FakeAgent, line: &str) -> String {
+    let done = in_folder(fake, line);
+    assert!(done.err.contains("submitted"), "{line}: {done:?}");
+    json!(fake.calls().iter().rfind(|call| call.metadata().name == "RunAll")).to_string()
+}
+
+#[test]
+fn a_named_service_needs_nothing_of_the_services_that_are_left_out() {
+    let fake = empty_cell();
+    let file = "name: shop
+services:
+  web: { image: a, depends_on: { db: {}, step: { condition: service_completed_successfully } } }
+  db: { image: a, env_file: absent.env }
+  step: { image: a, secrets: [key] }
+  tool: { image: a }
+  side: { image: a, network_mode: 'service:tool' }
+secrets: { key: { file: absent.key } }";
+    fake.file("compose.yaml", file);
+    submission(&fake, "compose up -d tool");
+    submission(&fake, "compose run tool true");
+    let request = submission(&fake, "compose up -d --no-deps web");
+    assert!(request.contains(r#""depends_on":{}"#) && request.contains(r#""after":[]"#), "{request}");
+    assert!(in_folder(&fake, "up --no-deps side").err.contains("shop-tool, which is not running"));
+    for line in ["up", "up web", "compose config -q"] {
+        assert!(in_folder(&fake, line).err.contains("cannot read absent.env"), "{line}");
+    }
+}

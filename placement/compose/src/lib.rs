@@ -157,6 +157,9 @@ pub struct Input {
     pub overrides: BTreeMap<String, String>,
     /// Whether Traefik's labels become public domains. Set this only if the user reviews the jobs before they run.
     pub converts_traefik_labels: bool,
+    /// Whether the errors about a service's `env_file`, `secrets` and `configs` go to [`Job::file_errors`], for a caller that
+    /// may not need the service.
+    pub defers_file_errors: bool,
     pub rules: JobRules,
 }
 
@@ -278,6 +281,8 @@ pub struct Job {
     pub pulls: bool,
     /// Remarks to show when the job is first created.
     pub remarks: Vec<Message>,
+    /// See [`Input::defers_file_errors`]. A job with such errors is incomplete.
+    pub file_errors: Vec<Message>,
     /// Where the service begins.
     pub place: Place,
     /// The source location of each part of the document, keyed by paths such as `task.volumes.2`.

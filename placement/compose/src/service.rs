@@ -247,7 +247,8 @@ impl<'a> Service<'a> {
             "tmpfs" => node.items()?.iter().try_for_each(|item| self.tmpfs(item, project))?,
             "shm_size" => self.mount_tmpfs("/dev/shm", Some(units::size(node)?), at),
             "secrets" | "configs" => {
-                node.items()?.iter().try_for_each(|item| self.file(key, item, project))?
+                let added = node.items()?.iter().try_for_each(|item| self.file(key, item, project));
+                self.job.file_errors.extend(added.err());
             }
             "devices" => self.devices(node)?,
             "privileged" => self.privileged(node)?,

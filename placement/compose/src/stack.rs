@@ -59,6 +59,9 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     for service in services {
         finished.extend(service.finish(&mut project).map_err(|error| errors.push(error)).ok());
     }
+    if !input.defers_file_errors {
+        errors.extend(finished.iter().flat_map(|job| job.file_errors.clone()));
+    }
     errors.extend(finished.iter().filter_map(|job| sidecars::check_user_namespace(job, &finished)));
     errors.extend(paths::unite_requirements(&mut finished));
     if errors.is_empty() {

@@ -207,6 +207,7 @@ pub(crate) async fn read(
     }
     let mut offered = offered?;
     services::select(&mut offered.stack, &request.options.selection);
+    services::check_files(&offered.stack)?;
     for key in request.options.ignore.iter().filter(|key| !offered.stack.ignored.contains(*key)) {
         say!("note: --ignore {} has no effect, because covey refuses nothing of that name", printable(key));
     }
@@ -224,6 +225,9 @@ pub(crate) async fn read(
     let jobs = match cell {
         Ok((jobs, _)) => {
             check_names(&draft, &jobs)?;
+            if request.options.copy.is_none() && !request.options.selection.jobs.is_empty() {
+                services::check_companions(&draft, &jobs, &facts)?;
+            }
             if purpose == Purpose::Run {
                 converter.site.check(&draft, owner, request.options.yes, session).await?;
             }
@@ -253,6 +257,7 @@ pub(crate) async fn read(
     let mut last = converter.convert(&facts)?;
     let others = services::select(&mut last.stack, &request.options.selection);
     let left_out: Vec<String> = others.into_iter().map(|job| job.name).collect();
+    services::drop_idle_dependencies(&mut last.stack, &left_out, &jobs);
     check(&last.stack, |_| true).map_err(Failure::Configuration)?;
     let Finished { files, mut release, patch } = converter.finish(&last, request, &facts)?;
     if let Some(release) = &mut release {
@@ -343,6 +348,7 @@ fn input(request: &Request<'_>, purpose: Purpose) -> Result<(Input, PathBuf), Fa
         ignored: request.options.ignore.iter().cloned().collect(),
         renames_builds: within.is_some(),
         converts_traefik_labels: purpose == Purpose::Convert,
+        defers_file_errors: !request.options.selection.jobs.is_empty(),
         rules: RULES,
         ..settings::of_client(&request.options.env_file)
     };

@@ -73,7 +73,13 @@ impl Service<'_> {
             if item.flag_of("required")? == Some(false) && !project.disk.has_file(&path, Content::Variables) {
                 continue;
             }
-            let source = load::read(project.disk, Content::Variables, &path, &path, Some(&item.at))?;
+            let source = match load::read(project.disk, Content::Variables, &path, &path, Some(&item.at)) {
+                Ok(source) => source,
+                Err(error) => {
+                    self.job.file_errors.push(error);
+                    continue;
+                }
+            };
             let raw = item.text_of("format")? == Some("raw");
             for name in project.variables.read_file(&source, raw, &mut values)? {
                 let written = &values[&name];

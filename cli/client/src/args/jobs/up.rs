@@ -175,6 +175,8 @@ pub(crate) struct Selection {
     /// The jobs to deploy. Empty means all.
     pub(crate) jobs: Vec<String>,
     pub(crate) no_deps: bool,
+    /// Whether the jobs whose volumes the selected ones use count as dependencies.
+    pub(crate) with_holders: bool,
     /// The numbers of tasks, by job.
     pub(crate) counts: BTreeMap<String, u32>,
     pub(crate) pull: Option<Pull>,
@@ -195,7 +197,8 @@ impl Up {
 
     /// Returns the `covey run` that deploys the files. The caller has resolved `words` and `scale` to `jobs` and `counts`.
     pub(crate) fn into_run(self, jobs: Vec<String>, counts: BTreeMap<String, u32>) -> Run {
-        let selection = Selection { jobs, no_deps: self.no_deps, counts, pull: self.pull };
+        let selection =
+            Selection { jobs, no_deps: self.no_deps, with_holders: false, counts, pull: self.pull };
         Run {
             sources: self.file,
             no_image: true,

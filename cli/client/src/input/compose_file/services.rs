@@ -5,11 +5,14 @@ use std::{
     sync::OnceLock,
 };
 
-use api::calls;
+use api::{
+    calls,
+    documents::job::{JobState, JobSummary},
+};
 use compose::{Facts, Job, Outline, Stack};
 use jobtext::stack::error_at;
 use oci_image::reference::Reference;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     Purpose, Request, build_images, disk::RealDisk, failure, image_names, input, note_outside_paths,
@@ -66,17 +69,16 @@ pub(super) fn select(stack: &mut Stack, selection: &Selection) -> Vec<Job> {
     if selection.jobs.is_empty() {
         return Vec::new();
     }
-    let mut wanted: BTreeSet<&str> = selection.jobs.iter().map(String::as_str).collect();
     let all = std::mem::take(&mut stack.jobs);
-    // Each job is listed after its dependencies.
-    for job in all.iter().rev() {
-        if !selection.no_deps && wanted.contains(job.name.as_str()) {
-            let needed = job.document["depends_on"].as_object().into_iter().flat_map(|jobs| jobs.keys());
-            let steps = job.document["after"].as_array().into_iter().flatten();
-            wanted.extend(needed.map(String::as_str).chain(steps.filter_map(|step| step.as_str())));
+    let mut wanted = BTreeSet::new();
+    let mut open = selection.jobs.clone();
+    while let Some(name) = open.pop() {
+        let Some(job) = all.iter().find(|job| job.name == name) else { continue };
+        if wanted.insert(name) && !selection.no_deps {
+            let holder = job.document["task"]["volumes_of"].as_str().filter(|_| selection.with_holders);
+            open.extend(dependencies(&job.document).chain(holder).map(String::from));
         }
     }
-    let wanted: BTreeSet<String> = wanted.into_iter().map(String::from).collect();
     let (selected, others): (Vec<Job>, Vec<Job>) =
         all.into_iter().partition(|job| wanted.contains(&job.name));
     // A new value of a secret would restart a service that must stay as it is.
@@ -85,6 +87,60 @@ pub(super) fn select(stack: &mut Stack, selection: &Selection) -> Vec<Job> {
     stack.predecessors.retain(|old| wanted.contains(&old.successor));
     stack.jobs = selected;
     others
+}
+
+/// Returns the jobs in the `depends_on` and `after` of a job's document.
+pub(crate) fn dependencies(document: &Value) -> impl Iterator<Item = &str> {
+    let needed = document["depends_on"].as_object().into_iter().flat_map(|jobs| jobs.keys());
+    let steps = document["after"].as_array().into_iter().flatten();
+    needed.map(String::as_str).chain(steps.filter_map(Value::as_str))
+}
+
+/// Implements `--no-deps`: the jobs do not wait for one that is left out and does not work. The other dependencies stay,
+/// because a change would restart the service.
+pub(super) fn drop_idle_dependencies(stack: &mut Stack, left_out: &[String], in_cell: &[JobSummary]) {
+    use JobState::{Finished, Running, Sleeping, Starting, Succeeded, Updating};
+    let works = |job: &JobSummary| {
+        matches!(job.state.known(), Some(Starting | Running | Updating | Sleeping | Finished | Succeeded))
+    };
+    let is_idle = |name: &str| {
+        left_out.iter().any(|other| other == name)
+            && !in_cell.iter().any(|job| job.name == name && works(job))
+    };
+    for job in &mut stack.jobs {
+        if let Some(Value::Object(needed)) = job.document.get_mut("depends_on") {
+            needed.retain(|name, _| !is_idle(name));
+        }
+        if let Some(Value::Array(steps)) = job.document.get_mut("after") {
+            steps.retain(|step| !step.as_str().is_some_and(is_idle));
+        }
+    }
+}
+
+/// Fails if a selected service would wait for ever for the volumes or the container of one that is left out.
+pub(super) fn check_companions(stack: &Stack, in_cell: &[JobSummary], facts: &Facts) -> Result<(), Failure> {
+    let will_run = |name: &&str| {
+        stack.jobs.iter().any(|job| job.name == *name)
+            || in_cell.iter().any(|job| job.name == *name && !job.has_ended())
+    };
+    let has_volumes = |name: &&str| facts.volumes.iter().any(|held| held.job == *name);
+    for job in &stack.jobs {
+        let task = &job.document["task"];
+        let holder = task["volumes_of"].as_str().filter(|name| !has_volumes(name));
+        if let Some(other) =
+            task["sidecar_of"].as_str().into_iter().chain(holder).find(|name| !will_run(name))
+        {
+            let message = format!("{} must run on the node of {other}, which is not running", job.name);
+            return Err(error_at(&job.place, message, Some("name both services".to_owned())).into());
+        }
+    }
+    Ok(())
+}
+
+/// Fails if one of the selected services lacks a file.
+pub(super) fn check_files(stack: &Stack) -> Result<(), Failure> {
+    let errors: Vec<_> = stack.jobs.iter().flat_map(|job| job.file_errors.clone()).collect();
+    if errors.is_empty() { Ok(()) } else { Err(failure(errors)) }
 }
 
 /// Implements `--pull never`: fails if a tag could only come from a registry.
@@ -119,7 +175,8 @@ fn is_name_of(stored: &str, wanted: &Reference) -> bool {
 
 /// Runs one step of a deployment, and submits no job.
 pub(crate) async fn run_step(step: Step, request: &Request<'_>, session: &Session) -> Result<(), Failure> {
-    let (input, first) = input(request, Purpose::Show)?;
+    let (mut input, first) = input(request, Purpose::Show)?;
+    input.defers_file_errors = true;
     let disk = RealDisk::of(&input, &first);
     let converter = Converter::new(input, &disk, request, Purpose::Show, session).await?;
     let mut stack = converter.convert(&Facts::default())?.stack;
@@ -130,7 +187,7 @@ pub(crate) async fn run_step(step: Step, request: &Request<'_>, session: &Sessio
     );
     let mut items: BTreeSet<String> = BTreeSet::new();
     match step {
-        Step::Check => {}
+        Step::Check => check_files(&stack)?,
         Step::Pull => pull_images(&stack, Purpose::Run, session).await?,
         Step::Build => {
             note_outside_paths(&stack, &disk);

@@ -93,6 +93,8 @@ pub(super) async fn run(mut args: Run, found: Found, session: &Session) -> Resul
     args.owner = args.owner.take().or_else(remembered_owner);
     args.compose.has_all_files = !args.file.is_empty();
     args.compose.profile.extend(service.profiles);
+    args.compose.selection.jobs = vec![service.job.clone()];
+    args.compose.selection.with_holders = true;
     split_entry_point(&mut args.image);
     let has_terminal = stdin().is_terminal() && stdout().is_terminal() && !session.out.is_json();
     args.image.tty = (args.image.tty || has_terminal) && !args.image.no_tty;
@@ -253,7 +255,8 @@ async fn start(
     if jobs.is_empty() {
         return Ok(());
     }
-    let left_out = converted.files.iter().map(|file| file.job.name.clone()).collect();
+    let selected = converted.files.iter().map(|file| file.job.name.clone());
+    let left_out = selected.chain(converted.left_out.iter().cloned()).collect();
     let call = calls::RunAll { left_out, ..args.submission(jobs) };
     print_notes(&session.read(call).await.map_err(|why| converted.places.add_to(why))?.notes);
     Ok(())
