@@ -92,7 +92,8 @@ pub(crate) struct Restart {
 /// You need no file: a job starts with the definition, count, images and volumes that it had. Jobs wait for the jobs that
 /// they depend on. Rights and quota are checked as for `covey run`. The job keeps its version and history.
 ///
-/// Without a name, covey looks for compose.yaml in this directory and above it.
+/// Without a name, covey looks for compose.yaml in this directory and above it. If you name a service of that file, the
+/// services that it depends on start too.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: covey start web")]
 pub(crate) struct Start {

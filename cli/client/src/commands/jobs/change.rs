@@ -3,7 +3,7 @@
 mod outcomes;
 mod removal;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     JobName, calls,
@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 
 use super::{
     goal::Goal,
+    project,
     stop_order::StopOrder,
     targets::{Item, Resolved, Source, resolve},
 };
@@ -40,7 +41,7 @@ use crate::{
         waiting::limited,
     },
     failure::Failure,
-    input::question::confirm,
+    input::{compose_file::services::dependencies, question::confirm},
     jobfile,
     output::{self, counted, current_user, printable},
     session::Session,
@@ -295,6 +296,11 @@ async fn rerun(target: &Target, session: &Session) -> Result<Value, Failure> {
 
 pub(crate) async fn start(args: Start, session: &Session) -> Result<(), Failure> {
     let mut resolved = resolve(&args.targets, session).await?;
+    if project::names_only_services(&args.targets) {
+        let mut targets = args.targets.clone();
+        targets.names.extend(stopped_dependencies(&resolved, session).await?);
+        resolved = resolve(&targets, session).await?;
+    }
     for item in resolved.items.iter().filter(|item| stays_pruned(item)) {
         let name = printable(&item.target.to_string()).into_owned();
         say!(
@@ -331,6 +337,28 @@ pub(crate) async fn start(args: Start, session: &Session) -> Result<(), Failure>
         outcomes.add(target, response, |done: &Changed| describe(target, done))?;
     }
     outcomes.finish(Goal::Ready, args.wait).await
+}
+
+/// Returns the stopped jobs that the resolved ones depend on, directly or through others.
+async fn stopped_dependencies(resolved: &Resolved, session: &Session) -> Result<Vec<Name>, Failure> {
+    let mut open: Vec<JobName> = resolved.targets().map(|target| target.job.clone()).collect();
+    let mut seen = BTreeSet::new();
+    let mut stopped = Vec::new();
+    while let Some(job) = open.pop() {
+        if !seen.insert(job.name.clone()) {
+            continue;
+        }
+        let details = match session.read(calls::ShowJob { job: job.clone() }).await {
+            Err(why) if why.is_not_found() => continue,
+            other => other?,
+        };
+        let sibling = |name: &str| JobName { owner: job.owner.clone(), name: name.to_owned() };
+        open.extend(dependencies(&details.document).map(sibling));
+        if details.job.state.is(JobState::Stopped) && resolved.targets().all(|named| named.job != job) {
+            stopped.push(Name::Job(Target { job, index: None }));
+        }
+    }
+    Ok(stopped)
 }
 
 fn stays_pruned(item: &Item) -> bool {
