@@ -122,3 +122,15 @@ fn a_service_starts_with_its_stopped_dependencies() {
     fake.file("compose.yaml", "{name: shop, services: {web: {image: a}}}");
     assert_eq!(in_folder(&fake, "start web").out, "shop-web is starting\nshop-db is starting\n");
 }
+
+#[test]
+fn a_one_off_task_gets_variables_from_the_client_the_project_and_files() {
+    let fake = empty_cell();
+    fake.file("compose.yaml", "{name: shop, services: {web: {image: a}}}");
+    fake.file(".env", "A=project\nB=project");
+    fake.file("more.env", "A=file\nC=\"$B\"");
+    let request =
+        submission(&fake, "A=client compose run -d -e A -e B -e UNSET --env-from-file more.env web true");
+    assert!(request.contains(r#""env":{"A":"client","B":"project","C":"project"}"#), "{request}");
+    assert!(in_folder(&fake, "compose run --pull=never web true").err.contains("--pull is never"));
+}

@@ -141,7 +141,10 @@ impl Call {
         match rest {
             Some(rest) if known.has_value => value.push_str(rest.strip_prefix('=').unwrap_or(rest)),
             None if known.has_value => value = following.pop_front().ok_or_else(invalid)?,
-            Some("false" | "=false") => return Ok(()),
+            Some("false" | "=false") => {
+                self.options.extend((known.long == "--tty").then(|| "-T".to_owned()));
+                return Ok(());
+            }
             Some("true" | "=true") | None => {}
             Some(_) if name.starts_with("--") => return Err(invalid()),
             // Several letters, as in `-it`.
@@ -168,10 +171,8 @@ impl Call {
                 self.command = command;
                 self.kind = Some(Operands::Services);
             }
-            Effect::Index => {
-                let index = value.parse::<u32>().ok().and_then(|number| number.checked_sub(1));
-                self.index = Some(index.ok_or_else(invalid)?);
-            }
+            // 0 stands for any replica.
+            Effect::Index => self.index = value.parse::<u32>().map_err(|_| invalid())?.checked_sub(1),
             Effect::Refuse(why) => return Err(Untranslatable::Refused(name.to_owned(), why)),
         }
         Ok(())
@@ -323,6 +324,8 @@ mod tests {
             ("exec -iT --index 2 -uroot db psql -c x", "exec -T --user=root db/1 -- psql -c x"),
             ("run --rm web ls -l", "run --rm web --arg=ls --arg=-l"),
             ("-f a.yml down -v --remove-orphans -t 5", "rm --force --volumes a.yml"),
+            ("run -d --pull never --no-recreate web", "run --detach --pull=never web"),
+            ("exec --tty=false --index=0 -e A db env", "exec -T --env=A db -- env"),
             ("rm -fsv db", "rm --force db"),
             ("-f a.yml rm -f", "rm --ended a.yml"),
             ("-f a.yml config -q", "up --only=check --file=a.yml"),

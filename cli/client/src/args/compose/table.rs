@@ -55,9 +55,7 @@ pub(super) struct Verb {
 
 /// The time that a container gets to stop is always its `stop_grace_period`.
 const GRACE: Effect = Ignore;
-const ONE_OFF: Effect = Refuse(
-    "a one-off task runs in the foreground, with the settings of its service; change the Compose file",
-);
+const ONE_OFF: Effect = Refuse("a one-off task has the settings of its service; change the Compose file");
 const ATTACHED: Effect = Refuse(
     "services run in the background; use `covey logs -f`, or `covey compose run SERVICE` for an exit code",
 );
@@ -129,15 +127,17 @@ pub(super) const VERBS: &[Verb] = &[
         command: "run",
         operands: Command,
         options: &[
-            ("--rm --no-deps -e|--env= -u|--user= -w|--workdir= --entrypoint= -v|--volume=", Keep),
+            ("--rm --no-deps -e|--env= -u|--user= -w|--workdir= --entrypoint= -v|--volumes|--volume=", Keep),
+            ("-d|--detach --name= --pull= --env-from-file=", Keep),
+            // The dependencies that exist never change.
+            ("--no-recreate", Ignore),
             ("-T|--no-TTY|--no-tty", Rename("-T")),
             (
                 "-i|--interactive -t|--tty --build -q|--quiet --quiet-pull --quiet-build --remove-orphans",
                 Ignore,
             ),
-            ("-d|--detach --name= -l|--label= --cap-add= --cap-drop= --env-from-file=", ONE_OFF),
+            ("-l|--labels|--label= --cap-add= --cap-drop=", ONE_OFF),
             ("-p|--publish= -P|--service-ports --use-aliases", Refuse("a one-off task gets no traffic")),
-            ("--pull=", Refuse("run `covey compose pull SERVICE` first")),
         ],
     },
     Verb {

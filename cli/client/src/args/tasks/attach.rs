@@ -35,9 +35,9 @@ pub(crate) struct Exec {
     /// Working directory [default: the task's]
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<String>,
-    /// Environment variable, in addition to the task's; may be repeated
-    #[arg(short, long, value_name = "NAME=VALUE", value_parser = parse_variable)]
-    pub(crate) env: Vec<(String, String)>,
+    /// Set a variable, or pass on one of yours; may be repeated
+    #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = parse_variable)]
+    pub(crate) env: Vec<String>,
     /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Option<Selector>,
@@ -70,11 +70,11 @@ impl Exec {
     }
 }
 
-fn parse_variable(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((name.into(), value.into())),
-        _ => Err("must have the form NAME=VALUE".into()),
+fn parse_variable(text: &str) -> Result<String, String> {
+    if text.is_empty() || text.starts_with('=') {
+        return Err("must have the form NAME or NAME=VALUE".into());
     }
+    Ok(text.to_owned())
 }
 
 /// Copy files between this machine and a task

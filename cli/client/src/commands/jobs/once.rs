@@ -117,6 +117,8 @@ fn read_env_files(args: &mut args::Run) -> Result<(), Failure> {
 fn check_options(args: &args::Run, session: &Session) -> Result<(), Failure> {
     let message = if args.prune || args.compose.is_set() || !args.file.is_empty() {
         "--file, --prune, --stack and --profile do not apply to an image"
+    } else if args.image.pull.is_some() || !args.image.env_from_file.is_empty() {
+        "--pull and --env-from-file are for a service; for an image, use `covey image pull` and --env-file"
     } else if args.detach {
         return Ok(());
     } else if args.create || args.waiting.wait || args.count.is_some() {
@@ -169,7 +171,7 @@ fn submission(args: &args::Run, document: Value) -> calls::RunAll {
     calls::RunAll { again: args.again, force: args.force, ..one }
 }
 
-/// Creates the service, and prints its name for scripts.
+/// Creates the job, and prints its name for scripts.
 async fn detach(args: &args::Run, file: JobFile, name: JobName, session: &Session) -> Result<(), Failure> {
     let submitted = session.read(submission(args, file.document)).await?.into_only_job();
     print_notes(&submitted.notes);

@@ -14,7 +14,7 @@ use crate::failure::Failure;
 const PATH_SEPARATOR: &str = if cfg!(windows) { ";" } else { ":" };
 
 /// Returns an input that has only the client's variables, and the files that replace `.env`.
-pub(super) fn of_client(env_files: &[PathBuf]) -> Input {
+pub(crate) fn of_client(env_files: &[PathBuf]) -> Input {
     let mut input = Input { env_files: env_files.to_vec(), ..Input::default() };
     // `sudo` removes the variable, which would turn `$PWD/data` into the node's `/data`.
     let working_directory = env::current_dir().ok().filter(|_| cfg!(unix));
@@ -43,6 +43,24 @@ fn in_folder(folder: &Path, env_files: &[PathBuf]) -> Result<BTreeMap<String, St
     let first = folder.join("compose.yaml");
     let input = Input { files: vec![first.clone()], ..of_client(env_files) };
     compose::environment(&input, &RealDisk::of(&input, &first)).map_err(failure)
+}
+
+/// Evaluates options of the form `NAME[=VALUE]`. A name alone takes its value from `known`, and is skipped if it has none.
+pub(crate) fn assigned(options: &[String], known: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let assignment = |option: &String| match option.split_once('=') {
+        Some((name, value)) => Some((name.to_owned(), value.to_owned())),
+        None => Some((option.clone(), known.get(option)?.clone())),
+    };
+    options.iter().filter_map(assignment).collect()
+}
+
+/// Adds the variables of a file that are not set yet.
+pub(crate) fn with_file(
+    variables: BTreeMap<String, String>,
+    file: &Path,
+) -> Result<BTreeMap<String, String>, Failure> {
+    let input = Input { variables, env_files: vec![file.to_owned()], ..Input::default() };
+    compose::environment(&input, &RealDisk::of(&input, file)).map_err(failure)
 }
 
 /// Returns the files that `COMPOSE_FILE` names, in the environment or in the `.env` of `folder`.

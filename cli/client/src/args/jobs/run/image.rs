@@ -1,8 +1,10 @@
 //! The options that `covey run IMAGE` shares with `docker run`.
 
-use std::str::FromStr;
+use std::{path::PathBuf, str::FromStr};
 
 use clap::Args;
+
+use crate::args::jobs::up::Pull;
 
 // No doc comment: clap would show it in place of the command's description.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -31,6 +33,12 @@ pub(crate) struct ImageOptions {
     /// For a service: do not start or wait for the services that it depends on
     #[arg(long, help_heading = "Images")]
     pub(crate) no_deps: bool,
+    /// For a service: when to ask the registry for newer images [default: its `pull_policy`]
+    #[arg(long, value_name = "POLICY", help_heading = "Images")]
+    pub(crate) pull: Option<Pull>,
+    /// For a service: set the variables of this file; may be repeated
+    #[arg(long, value_name = "FILE", help_heading = "Images")]
+    pub(crate) env_from_file: Vec<PathBuf>,
     /// Run as USER[:GROUP] [default: the image's user]
     #[arg(short, long, value_name = "USER", help_heading = "Images")]
     pub(crate) user: Option<String>,

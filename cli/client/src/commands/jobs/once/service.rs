@@ -16,7 +16,7 @@ use model::{
 };
 use serde_json::Value;
 
-use super::{check_name_is_free, run_and_remove, surroundings};
+use super::{check_name_is_free, detach, run_and_remove, surroundings};
 use crate::{
     args::{
         Run,
@@ -31,7 +31,11 @@ use crate::{
     },
     context::remembered_owner,
     failure::Failure,
-    input::compose_file::{self, Converted, Purpose, Request, services::outline},
+    input::compose_file::{
+        self, Converted, Purpose, Request,
+        services::{environment, outline},
+        settings,
+    },
     jobfile::{self, JobFile},
     output::{self, current_user, printable},
     session::Session,
@@ -95,6 +99,12 @@ pub(super) async fn run(mut args: Run, found: Found, session: &Session) -> Resul
     args.compose.profile.extend(service.profiles);
     args.compose.selection.jobs = vec![service.job.clone()];
     args.compose.selection.with_holders = true;
+    args.compose.selection.pull = args.image.pull;
+    let mut variables = settings::assigned(&args.image.env, &environment(&files, &args.compose)?);
+    for file in &args.image.env_from_file {
+        variables = settings::with_file(variables, file)?;
+    }
+    args.image.env = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
     split_entry_point(&mut args.image);
     let has_terminal = stdin().is_terminal() && stdout().is_terminal() && !session.out.is_json();
     args.image.tty = (args.image.tty || has_terminal) && !args.image.no_tty;
@@ -122,12 +132,16 @@ pub(super) async fn run(mut args: Run, found: Found, session: &Session) -> Resul
     }
     set_missing_secrets(&converted, &args, session).await?;
     start(plan::dependencies(&file.job, &original.job, &converted.files), &converted, &args, session).await?;
+    if args.detach {
+        let name = job_name(&args, &file.job.name);
+        return detach(&args, file, name, session).await;
+    }
     run_and_remove(&args, file, session).await
 }
 
 fn check_options(args: &Run, session: &Session) -> Result<(), Failure> {
-    let message = if args.detach || args.prune || args.create || args.waiting.wait || args.count.is_some() {
-        "-d, --prune, --create, --wait and --count do not apply to a one-off task; `covey up` deploys services"
+    let message = if args.prune || args.create || args.waiting.wait || args.count.is_some() {
+        "--prune, --create, --wait and --count do not apply to a one-off task; `covey up` deploys services"
     } else if !args.image.publish.is_empty() {
         "a one-off task gets no traffic, so -p does not apply; use `covey task port-forward` while it runs"
     } else if args.image.volume.iter().any(|mount| mount.is_named()) {

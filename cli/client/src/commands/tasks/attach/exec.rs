@@ -1,6 +1,7 @@
 //! `covey exec`.
 
 use std::{
+    collections::BTreeMap,
     env,
     io::{self, BufReader, IsTerminal as _},
     thread,
@@ -22,6 +23,10 @@ use crate::{
     commands::jobs::{project, targets::resolve},
     document,
     failure::Failure,
+    input::compose_file::{
+        services::{CHOSEN, environment},
+        settings,
+    },
     os::{self, Input, SignalKind, signal},
     output::write_now,
     session::Session,
@@ -40,7 +45,12 @@ pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
     };
     let task = super::running_task(item.target.clone(), session).await?;
     let tty = !args.no_tty && (args.tty || (io::stdin().is_terminal() && io::stdout().is_terminal()));
-    let command = TaskCommand { command, env: args.env, user: args.user, workdir: args.workdir, tty };
+    let known = match CHOSEN.get() {
+        Some(project) => environment(&project.files, &project.options)?,
+        None => settings::of_client(&[]).variables,
+    };
+    let env = settings::assigned(&args.env, &known);
+    let command = TaskCommand { command, env, user: args.user, workdir: args.workdir, tty };
     run_in_task(task, command, session).await
 }
 
@@ -48,7 +58,7 @@ pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
 #[derive(Default)]
 pub(crate) struct TaskCommand {
     pub(crate) command: Vec<String>,
-    pub(crate) env: Vec<(String, String)>,
+    pub(crate) env: BTreeMap<String, String>,
     pub(crate) user: Option<String>,
     pub(crate) workdir: Option<String>,
     pub(crate) tty: bool,
@@ -57,8 +67,7 @@ pub(crate) struct TaskCommand {
 /// Runs the command with this process's standard streams, and exits with its exit code.
 pub(crate) async fn run_in_task(task: TaskName, args: TaskCommand, session: &Session) -> Result<(), Failure> {
     let TaskName { job, index } = task;
-    let TaskCommand { command, user, workdir, .. } = args;
-    let mut env = std::collections::BTreeMap::from_iter(args.env);
+    let TaskCommand { command, mut env, user, workdir, .. } = args;
     // A terminal would alter the bytes of a file and interpret some as Ctrl-C. A pipe is allowed, because a
     // program may be sending keystrokes.
     let stdin = os::input();
