@@ -13,6 +13,9 @@ use crate::{
     yaml::{Data, Node},
 };
 
+/// With the value `no`, this variable tells a node that a service has finished even if it exits with an error.
+const RESTART_VARIABLE: &str = "COMPOSE_RESTART";
+
 /// Returns the variables in `environment` or `build.args`. A variable without a value is taken from the
 /// client's environment, if it is set there.
 pub(super) fn pairs<'a>(node: &'a Node, client: &Variables) -> Result<Vec<(&'a str, String, &'a Place)>> {
@@ -146,7 +149,8 @@ impl Service<'_> {
     }
 
     /// Converts `restart` and `deploy.restart_policy`, which takes precedence. A service that is meant to finish
-    /// becomes a batch job. All others are restarted after a failure, and after a success only if they ask for it.
+    /// becomes a batch job. All others are restarted after a failure unless they forbid it, and after a success only if
+    /// they ask for it.
     pub(super) fn restart(&mut self, project: &mut Project<'_>) -> Result {
         let service = self.node;
         let text = service.text_of("restart")?;
@@ -170,7 +174,8 @@ impl Service<'_> {
             ("on-failure", Some(Ok(tries))) => tries,
             _ => return Err(at.says("`restart` must be no, always, on-failure[:N] or unless-stopped")),
         };
-        let runs_once = ["no", "false"].contains(&policy) && self.ports.is_empty() && !self.is_needed;
+        let is_forbidden = ["no", "false"].contains(&policy);
+        let runs_once = is_forbidden && self.ports.is_empty() && !self.is_needed;
         if self.must_succeed || runs_once || self.job.document["kind"] == "batch" {
             self.set(&["kind"], "batch", at);
             self.set(&["retries"], retries, at);
@@ -180,6 +185,9 @@ impl Service<'_> {
             );
         } else if !["always", "unless-stopped"].contains(&policy) {
             self.set(&["task", "restart"], "on-failure", at);
+            if is_forbidden {
+                self.set(&["task", "env", RESTART_VARIABLE], "no", at);
+            }
             if tries.is_some() {
                 let note = at.says(
                     "the limit on restarts has no effect: covey restarts a service after every failure",

@@ -114,6 +114,8 @@ fn a_service_may_finish_unless_it_asks_to_be_restarted() {
         ("init: true", "/task/restart", json!("on-failure")),
         ("restart: on-failure", "/task/restart", json!("on-failure")),
         ("restart: 'no', expose: [80]", "/task/restart", json!("on-failure")),
+        ("restart: 'no', expose: [80]", "/task/env/COMPOSE_RESTART", json!("no")),
+        ("restart: on-failure", "/task/env", Value::Null),
         ("restart: unless-stopped", "/task/restart", Value::Null),
         ("deploy: {restart_policy: {condition: any}}", "/task/restart", Value::Null),
         (

@@ -26,6 +26,7 @@ use super::{
     project,
     stop_order::StopOrder,
     targets::{Item, Resolved, Source, resolve},
+    wait::has_crashed,
 };
 use crate::{
     args::{
@@ -370,7 +371,8 @@ fn is_stopped_job(item: &Item) -> bool {
     item.target.index.is_none() && item.summary.as_ref().is_some_and(|job| job.state.is(JobState::Stopped))
 }
 
-/// Starts a job or a task. For a job that is not stopped, starts the tasks that were stopped by their index.
+/// Starts a job or a task. For a job that is not stopped, starts the tasks that were stopped by their index, and
+/// those that were not restarted after a failure.
 async fn start_one(target: &Target, session: &Session) -> Result<Value, Failure> {
     let call = |index| calls::Start { job: target.job.clone(), index };
     if let Some(index) = target.index {
@@ -384,6 +386,9 @@ async fn start_one(target: &Target, session: &Session) -> Result<Value, Failure>
     let details = session.read(calls::ShowJob { job: target.job.clone() }).await?;
     for task in details.tasks.iter().filter(|task| task.stopped) {
         done = session.ask(call(task.index)).await?;
+    }
+    for task in details.tasks.iter().filter(|task| has_crashed(task)) {
+        done = session.ask(calls::Restart { job: target.job.clone(), index: Some(task.index) }).await?;
     }
     Ok(done)
 }

@@ -147,6 +147,13 @@ fn has_database_port(details: &JobDetails) -> bool {
     ports.any(|port| DATABASE_PORTS.contains(&port))
 }
 
+/// Whether the task belongs to a Compose service with `restart: "no"`, and has finished with an error.
+pub(crate) fn has_crashed(task: &Task) -> bool {
+    task.state.is(State::Succeeded)
+        && task.exit.as_ref().is_some_and(|exit| exit.code != Some(0))
+        && task.reason.is_some()
+}
+
 fn is_closed(task: &Task) -> bool {
     task.state.is(State::Running) && !task.ports.is_empty() && !task.ready
 }
@@ -184,6 +191,11 @@ impl Progress {
             details.update.as_ref().filter(|update| update.state.known().is_some_and(|it| it.is_open()));
         // covey follows a change of the proxy with a version that has the derived variables.
         let is_replaced = job.version > target.version && target.job.name != PROXY_JOB;
+        let is_server = target.any_checked(details) || !job.published.is_empty();
+        let crashed_server = details
+            .tasks
+            .iter()
+            .find(|task| is_server && has_crashed(task) && target.is_current(task.version));
         let verdict = match settled.state.known() {
             _ if is_replaced => Verdict::Never(Some(format!(
                 "version {} was replaced by version {}, which somebody else has submitted",
@@ -193,6 +205,11 @@ impl Progress {
                 Verdict::Settled(printable(job.reason.as_deref().unwrap_or_default()).into_owned())
             }
             _ if let Some(update) = gone => Verdict::Never(Some(printable(&update.text).into_owned())),
+            Some(SettledState::Yes) if let Some(task) = crashed_server => Verdict::Never(Some(format!(
+                "{}; `covey restart {}` runs it again",
+                printable(task.reason.as_deref().unwrap_or_default()),
+                target.job
+            ))),
             Some(SettledState::Yes) if target.is_current(job.version) => Verdict::Settled(format!(
                 "{} {reached}{}",
                 counted(count, "task"),
