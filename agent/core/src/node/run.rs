@@ -23,6 +23,8 @@ use crate::{
     record::CopyId,
 };
 
+/// The converter of Compose files sets this variable to `no` in a service with `restart: "no"`.
+const RESTART_VARIABLE: &str = "COMPOSE_RESTART";
 /// The maximum number of jobs for which a node remembers a stop that ended in SIGKILL.
 const MAX_KILLED_JOBS: usize = 256;
 /// The maximum length of a reason. Errors may quote text from the job, and the reasons of all tasks must fit
@@ -262,6 +264,10 @@ impl NodeCore {
             task.is_on_trial() && (!task.record.ports.is_empty() || task.record.spec.is_checked());
         let may_finish =
             task.record.spec.may_finish() && !must_serve && task.record.interrupted_run != Some(number);
+        // A new version that fails its trial must not replace the one that works.
+        let failure_is_final = task.record.spec.env.get(RESTART_VARIABLE).is_some_and(|value| value == "no")
+            && matches!(cause, Cause::Exited | Cause::OomLimit)
+            && !task.is_on_trial();
         let goal = task.goal;
         let was_idle = task.is_falling_asleep();
         let run = copy.run(number);
@@ -307,7 +313,10 @@ impl NodeCore {
         match goal {
             // A stop never cancels a success that happened before the signal (PROTOCOL forget-after-commit).
             _ if batch && exit.success() => self.end_with(copy, State::Succeeded, None),
-            Goal::Run if may_finish && exit.success() => self.finish_service(copy),
+            Goal::Run if may_finish && exit.success() => self.finish_service(copy, None),
+            Goal::Run if may_finish && failure_is_final => {
+                self.finish_service(copy, Some(format!("{how}, and is not restarted")))
+            }
             Goal::Remove => {}
             _ if is_member => {
                 self.end_member(copy, gang::fault_of(cause, goal), &how, SymptomKind::of_exit(&exit))
@@ -390,12 +399,12 @@ impl NodeCore {
     }
 
     /// Ends a service's task whose program has finished. If the task has a successor, that one takes over.
-    fn finish_service(&mut self, copy: CopyId) {
+    fn finish_service(&mut self, copy: CopyId, reason: Option<String>) {
         if self.yield_to_successor(copy, true) {
             return;
         }
         self.clear_failure(copy.key);
-        self.end_with(copy, State::Succeeded, None);
+        self.end_with(copy, State::Succeeded, reason);
     }
 
     /// Records the final outcome of a task.
@@ -411,7 +420,9 @@ impl NodeCore {
         task.unsaved = true;
         self.dirty.insert(copy.key);
         match outcome {
-            State::Succeeded => self.record_event(copy, "succeeded", "succeeded".to_string()),
+            State::Succeeded => {
+                self.record_event(copy, "succeeded", reason.unwrap_or_else(|| "succeeded".into()))
+            }
             _ => self.record_event(copy, "failed", reason.unwrap_or_default()),
         }
     }

@@ -64,6 +64,7 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             }
             None if *word == "batch" => spec.kind = Kind::Batch,
             None if *word == "may-finish" => spec.container.may_finish = true,
+            None if *word == "no-restart" => _ = spec.env.insert("COMPOSE_RESTART".into(), "no".into()),
             None if *word == "private" => spec.container.network = Network::Private,
             None if *word == "production" => spec.band = Band::Production,
             None if *word == "health" => {
