@@ -49,7 +49,7 @@ fn a_command_has_the_tasks_namespaces_user_and_directory() {
     let files = limits.lines().find(|l| l.starts_with("Max open files")).unwrap();
     let files = files.split_whitespace().nth(3).unwrap();
     for wanted in [
-        "uid=101(web) gid=102(web) groups=7(log)\nhi /srv more\n/etc\nbox\n",
+        "uid=101(web) gid=102(web) groups=7(log),102(web)\nhi /srv more\n/etc\nbox\n",
         net.to_str().unwrap(),
         &of_init("NoNewPrivs"),
         &of_init("Seccomp:"),

@@ -13,7 +13,7 @@ fn a_program_gets_what_the_bundle_says_and_its_exit_code_comes_back() {
     let (end, said) = world.run("hello", "echo $GREETING $HOME $PATH; id; hostname; pwd; exit 7").finish();
     assert_eq!((end.code, end.signal, end.oom), (Some(7), None, false), "{said}");
     let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-    assert_eq!(said, format!("hi /root {path}\nuid=0(root) gid=0(root)\nbox\n/\n"));
+    assert_eq!(said, format!("hi /root {path}\nuid=0(root) gid=0(root) groups=0(root)\nbox\n/\n"));
 }
 
 #[testing::needs(root, tools)]
@@ -197,7 +197,7 @@ fn a_user_by_name_has_its_group_its_groups_and_its_home() {
     std::fs::create_dir(world.layer.join("srv")).unwrap();
     std::os::unix::fs::chown(world.layer.join("srv"), Some(101), Some(102)).unwrap();
     let (_, said) = run.finish();
-    assert_eq!(said, "uid=101(web) gid=102(web) groups=7(log)\n/srv\n/srv\nto stdout\n101\n");
+    assert_eq!(said, "uid=101(web) gid=102(web) groups=7(log),102(web)\n/srv\n/srv\nto stdout\n101\n");
 
     let mut run = world.run("number", "id -u; id -g");
     run.config.user = Some("1234:5".into());
