@@ -143,8 +143,10 @@ fn of_template(job: &Job, task: &Template, known: &Known) -> BTreeSet<ImageVolum
 /// Whether a batch job stands for a container that Docker would keep, such as a service with `restart: "no"`.
 fn is_compose_service(job: &Job) -> bool {
     let container = &job.task.container;
-    let is_coveys_own = container.builder || container.shell.is_some();
-    container.stack.is_some() && !is_coveys_own && job.timing.schedule.is_none() && job.alloc.is_none()
+    container.stack.is_some()
+        && container.shell.is_none()
+        && job.timing.schedule.is_none()
+        && job.alloc.is_none()
 }
 
 /// The name depends only on the path, so that a renamed job finds its data. A job that uses the volumes of another job
@@ -198,7 +200,6 @@ mod tests {
         assert_eq!(storage(json!({"stack": "shop", "kind": "batch"})), [Storage::Added]);
         let nightly = json!({"stack": "shop", "kind": "batch", "schedule": "0 2 * * *"});
         assert_eq!(storage(nightly), [Storage::Temporary]);
-        assert_eq!(storage(json!({"stack": "shop", "kind": "batch", "builder": true})), [Storage::Temporary]);
     }
 
     #[test]
