@@ -6,6 +6,7 @@ pub(crate) mod failed_updates;
 mod from_ci;
 mod gang;
 pub(crate) mod gate;
+mod new_volumes;
 pub(crate) mod once;
 pub(crate) mod own_images;
 mod ownership;

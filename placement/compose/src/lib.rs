@@ -262,6 +262,12 @@ pub struct FileVariable {
 }
 
 impl Stack {
+    /// Checks that no job would start with an empty volume in the place of an `external` one.
+    pub fn check_external_volumes(&self) -> Result<(), Vec<Message>> {
+        let missing: Vec<Message> = self.jobs.iter().flat_map(|job| &job.missing_volumes).cloned().collect();
+        if missing.is_empty() { Ok(()) } else { Err(missing) }
+    }
+
     /// Returns whether a service mounts a host path that another stack might also use.
     pub fn has_node_paths(&self) -> bool {
         self.jobs.iter().any(|job| !paths::node_paths(&job.document).is_empty())
@@ -283,6 +289,8 @@ pub struct Job {
     pub remarks: Vec<Message>,
     /// See [`Input::defers_file_errors`]. A job with such errors is incomplete.
     pub file_errors: Vec<Message>,
+    /// The `external` volumes of the service that the cell lacks. They do not prevent a conversion, only a deployment.
+    pub missing_volumes: Vec<Message>,
     /// Where the service begins.
     pub place: Place,
     /// The source location of each part of the document, keyed by paths such as `task.volumes.2`.

@@ -228,6 +228,10 @@ pub(crate) async fn read(
             if request.options.copy.is_none() && !request.options.selection.jobs.is_empty() {
                 services::check_companions(&draft, &jobs, &facts)?;
             }
+            // A copy gets its data from the original, or is meant to start empty.
+            if purpose == Purpose::Run && request.options.copy.is_none() {
+                draft.check_external_volumes().map_err(failure)?;
+            }
             if purpose == Purpose::Run {
                 converter.site.check(&draft, owner, request.options.yes, session).await?;
             }

@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use super::{Project, Service, devices, docker_socket, dot_dots, ignore::Ignorable, nfs};
 use crate::{
     FILL, InPlace,
-    message::{Place, Result, clean_path},
+    message::{Message, Place, Result, clean_path},
     units::{self, label, show_size},
     variables::PROJECT_NAME,
     yaml::Node,
@@ -25,6 +25,8 @@ const FILE_ENDINGS: &str =
     "cfg cnf conf config crt env html ini json key log pem properties sh sql toml txt xml yaml yml";
 /// The options of the short syntax that need no note. Docker on Linux ignores the last three too.
 const SILENT_OPTIONS: [&str; 5] = ["ro", "rw", "cached", "delegated", "consistent"];
+const EXTERNAL: Ignorable<'static> =
+    Ignorable { key: "volumes.external", risk: "the service starts with an empty volume" };
 
 /// An item of `volumes`.
 struct Mount<'a> {
@@ -232,6 +234,20 @@ pub(super) fn volume_name(text: &str) -> String {
     }
 }
 
+/// Explains how to fill an `external` volume that the stack lacks.
+fn missing_volume(data: &DataName<'_>, mount: &Mount<'_>, at: &Place, stack: &str) -> Message {
+    let folder = format!("./{}", data.volume);
+    let docker_name = shlex::try_quote(data.text).unwrap_or_default();
+    let hint = format!(
+        "mount `{folder}:{}` instead, and covey fills a new volume once from that folder. \
+         To get the files from Docker, stop their container and run \
+         `sudo cp -a \"$(docker volume inspect -f '{{{{.Mountpoint}}}}' {docker_name})\" {folder}`. \
+         To start with an empty volume, run `covey up --ignore {}`",
+        mount.target, EXTERNAL.key
+    );
+    at.says(format!("the external volume {} does not exist in the stack {stack}", data.text)).hint(hint)
+}
+
 /// Whether `driver_opts` sets nothing. Empty values result from unset variables.
 fn has_no_options(options: &Node) -> bool {
     options.keys().is_ok_and(|mut all| all.all(|(_, value)| value.as_text() == Some("")))
@@ -404,9 +420,12 @@ impl Service<'_> {
         let is_new = !project.held_volumes().any(|held| held.name == data.volume);
         let external = definition.get("external").filter(|external| external.flag().unwrap_or(true));
         if is_new && let Some(external) = external {
-            let text =
-                format!("`external`: the volume {} belongs to this stack here, and starts empty", data.text);
-            project.notes.push(external.at.says(text).hint("`covey task cp` fills it"));
+            let refusal = missing_volume(&data, mount, &external.at, &project.name);
+            if project.ignored.contains(EXTERNAL.key) {
+                project.refuse_unless_ignored(EXTERNAL, refusal)?;
+            } else {
+                self.job.missing_volumes.push(refusal);
+            }
         } else if is_new && data.is_global {
             let text =
                 format!("the volume {} belongs to this stack here, so no other stack shares it", data.text);

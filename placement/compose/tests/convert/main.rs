@@ -535,11 +535,21 @@ fn a_note_says_that_a_new_volume_is_not_shared_with_other_stacks() {
     let has_note = |volumes, facts: &Facts| {
         notes(&with_volumes(volumes, facts).unwrap()).contains("the volume db belongs to this stack")
     };
-    for volumes in ["data: { name: db }", "data: { external: { name: db } }"] {
-        assert!(has_note(volumes, &Facts::default()), "{volumes}");
-        assert!(!has_note(volumes, &deployed), "{volumes}");
-    }
+    assert!(has_note("data: { name: db }", &Facts::default()));
+    assert!(!has_note("data: { name: db }", &deployed));
     assert!(!has_note("data: { name: shop_db }", &Facts::default()));
+}
+
+#[test]
+fn an_external_volume_must_exist_before_a_deployment() {
+    let deployed = Facts { volumes: vec![held_volume("shop-a", "db")], ..Facts::default() };
+    for volumes in ["data: { external: true, name: db }", "data: { external: { name: db } }"] {
+        let check = |facts: &Facts| with_volumes(volumes, facts).unwrap().check_external_volumes();
+        let refusal = check(&Facts::default()).unwrap_err().remove(0);
+        assert_eq!(refusal.text, "the external volume db does not exist in the stack shop");
+        assert!(refusal.hint.unwrap().starts_with("mount `./db:/"), "{volumes}");
+        assert!(check(&deployed).is_ok(), "{volumes}");
+    }
 }
 
 fn held_volume(job: &str, name: &str) -> compose::HeldVolume {

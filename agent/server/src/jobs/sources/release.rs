@@ -339,6 +339,7 @@ impl<'a> Draft<'a> {
     /// Converts the source twice: first to learn which images it needs, and then with what those images declare.
     async fn convert(&mut self, source: &Recorded, mut facts: Facts) -> Result<compose::Stack, Rejected> {
         let outline = convert(source, &self.inputs.variables, &facts).await?;
+        outline.check_external_volumes()?;
         for job in &outline.jobs {
             if job.build.is_some() && !self.skips_build(job) && !self.digests.contains_key(&job.image) {
                 return Err(needs_build(job));
