@@ -116,6 +116,7 @@ struct Inner {
     timing: Timing,
     cell: Cell,
     registries: Registries,
+    resolutions: names::resolutions::Resolutions,
     /// Running fetches.
     fetches: Mutex<BTreeMap<fetch::shared_fetch::FetchKey, watch::Sender<FetchPhase>>>,
     /// Held during the transfer of a blob, so that two images do not download it twice.
@@ -156,6 +157,7 @@ impl Images {
             cell,
             registries,
             timing,
+            resolutions: names::resolutions::Resolutions::default(),
             fetches: Mutex::default(),
             blob_locks: Lanes::new(),
             pulls: Mutex::default(),

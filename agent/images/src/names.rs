@@ -3,6 +3,7 @@
 
 pub(crate) mod admin_uploads;
 pub mod private_names;
+pub(crate) mod resolutions;
 pub(crate) mod variants;
 
 use std::{collections::BTreeMap, str::FromStr};
@@ -117,18 +118,21 @@ impl Images {
         let Some(reference) = reference else { return Err(refusal) };
         let begun = std::time::Instant::now();
         self.inner.registries.clear_failures();
-        match self.registry_resolve(&reference, &ARCHITECTURES).await {
+        let recent = self.inner.resolutions.with_recent_digest(&reference);
+        match self.registry_resolve(recent.as_ref().unwrap_or(&reference), &ARCHITECTURES).await {
             Ok(resolved) => {
                 self.check_possession_promptly(&reference, &resolved).await?;
                 let image = match resolved {
                     Resolved::Manifest(digest) => self.pin_manifest(text, digest).await?,
                     Resolved::Index(variants) => pin_index(&variants),
                 };
-                let digest = Pinned(&image).digest();
-                let from = self.registry_name(&reference);
-                let ms = begun.elapsed().as_millis();
-                let text = format!("{from} resolved {reference} to {digest} in {ms} ms");
-                self.inner.journal.node("image_resolved", text);
+                if recent.is_none() {
+                    let digest = Pinned(&image).digest();
+                    let from = self.registry_name(&reference);
+                    let ms = begun.elapsed().as_millis();
+                    let text = format!("{from} resolved {reference} to {digest} in {ms} ms");
+                    self.inner.journal.node("image_resolved", text);
+                }
                 Ok(image)
             }
             Err(error) if error.code() == ErrorCode::Invalid => Err(invalid(error)),

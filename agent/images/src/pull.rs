@@ -149,13 +149,16 @@ impl Images {
         else {
             return;
         };
-        let Ok((digest, variants)) = self.ask_registry(name, &reference).await else { return };
-        if own_manifest(name, image).ok() != Some(digest) {
-            return;
-        }
-        // A tenant's registry may have added variants since the job's image was checked.
-        if self.owner.is_some() && variants.is_some() && variants != variants_of(image) {
-            return;
+        let Ok(digest) = own_manifest(name, image) else { return };
+        let mut variants = variants_of(image);
+        if !self.was_resolved_to(&reference, image).boxed().await {
+            let Ok((found, found_variants)) = self.ask_registry(name, &reference).await else { return };
+            // A tenant's registry may have added variants since the job's image was checked.
+            let is_unchecked = self.owner.is_some() && found_variants.is_some() && found_variants != variants;
+            if found != digest || is_unchecked {
+                return;
+            }
+            variants = found_variants;
         }
         let store = self.inner.store.clone();
         let named =

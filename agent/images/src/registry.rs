@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use oci_image::{
     digest::Digest,
     manifest::{self, Selected, Variants, select},
@@ -44,6 +44,9 @@ pub use self::{
 
 /// The maximum number of cached clients. The limit is needed because users can name any number of registries.
 const MAX_CLIENTS: usize = 64;
+/// The limits of the cache of manifests. An index of an official image has about 10 KiB.
+const MAX_CACHED_MANIFESTS: usize = 256;
+const MAX_CACHED_MANIFEST_BYTES: usize = 32 << 10;
 /// A mirror that did not respond is tried last for this long.
 const SILENT_MIRROR_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -61,6 +64,9 @@ pub struct Registries {
     credentials: Credentials,
     /// The cached clients, keyed by host and by whether they use plain HTTP.
     clients: Mutex<BTreeMap<(String, bool), Client>>,
+    /// The manifests and indexes that a repository has delivered, by `HOST/REPOSITORY@DIGEST`. Docker Hub counts
+    /// each request for one against a limit.
+    manifests: Mutex<BTreeMap<String, Vec<u8>>>,
     /// The hosts of mirrors that did not respond, each with the time until which it is tried last.
     silent_mirrors: Mutex<BTreeMap<String, Instant>>,
     /// The blobs that a registry failed to deliver, each with the earliest time for a retry. The key includes
@@ -76,6 +82,9 @@ pub(crate) struct BlobDownload {
     answer: Response,
     /// Bytes to skip at the start, if the registry does not support ranges.
     skip: u64,
+    /// The time limit for the next chunk, and that for the chunks after it.
+    next_timeout: Duration,
+    later_timeout: Duration,
     context: RequestContext,
 }
 
@@ -92,6 +101,7 @@ impl Registries {
             roots: roots.concat(),
             credentials,
             clients: Mutex::default(),
+            manifests: Mutex::default(),
             silent_mirrors: Mutex::default(),
             failed: Mutex::default(),
         })
@@ -118,23 +128,46 @@ impl Registries {
         self.settings.registry(reference).unwrap_or_default().to_string()
     }
 
-    pub(crate) fn response_timeout(&self) -> Duration {
-        self.settings.response_timeout
+    /// The time limit for work that includes the download of a small blob.
+    pub(crate) fn small_blob_timeout(&self) -> Duration {
+        self.settings.blob_timeout + self.settings.response_timeout
     }
 
     /// Fetches a manifest or an index, and verifies its digest if the reference has one.
     pub(crate) async fn manifest(&self, reference: &Reference) -> Result<Vec<u8>, RegistryError> {
-        self.try_endpoints(reference, Order::MirrorsFirst, |endpoint, client| async move {
+        let limit = self.settings.response_timeout;
+        self.try_endpoints(reference, Order::MirrorsFirst, limit, |endpoint, client| async move {
             let (repository, version) = endpoint.image(reference);
-            let bytes = client.manifest(&repository, &version).await?;
-            match reference.digest().is_none_or(|digest| Digest::of(&bytes) == *digest) {
-                true => Ok(bytes),
-                false => Err(RequestFailure::InvalidResponse(format!(
-                    "its manifest of {reference} does not match the digest"
-                ))),
+            let wanted = match reference.digest() {
+                Some(digest) => Some(*digest),
+                None => client.digest_of(&repository, &version).await?,
+            };
+            let key = |digest: Digest| format!("{}/{repository}@{digest}", endpoint.host);
+            if let Some(known) = wanted.and_then(|digest| locked(&self.manifests).get(&key(digest)).cloned())
+            {
+                return Ok(known);
             }
+            let version = wanted.map_or(version, |digest| digest.to_string());
+            let bytes = client.manifest(&repository, &version).await?;
+            let found = Digest::of(&bytes);
+            if wanted.is_some_and(|digest| digest != found) {
+                let why = format!("its manifest of {reference} does not match the digest");
+                return Err(RequestFailure::InvalidResponse(why));
+            }
+            self.cache_manifest(key(found), &bytes);
+            Ok(bytes)
         })
         .await
+    }
+
+    fn cache_manifest(&self, key: String, bytes: &[u8]) {
+        let mut manifests = locked(&self.manifests);
+        if manifests.len() >= MAX_CACHED_MANIFESTS {
+            manifests.clear();
+        }
+        if bytes.len() <= MAX_CACHED_MANIFEST_BYTES {
+            manifests.insert(key, bytes.to_vec());
+        }
     }
 
     /// Starts downloading a blob at the offset `from`.
@@ -146,13 +179,21 @@ impl Registries {
         order: Order,
     ) -> Result<BlobDownload, RegistryError> {
         let digest = &digest.to_string();
-        self.try_endpoints(reference, order, |endpoint, client| async move {
+        self.try_endpoints(reference, order, self.settings.blob_timeout, |endpoint, client| async move {
             let (repository, _) = endpoint.image(reference);
             let context = endpoint.context(reference.to_string(), client.login());
             let answer = client.blob(&repository, digest, from).await?;
             let skip = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { from };
             let size = answer.content_length().map(|rest| rest + from - skip);
-            Ok(BlobDownload { size, is_from_mirror: endpoint.is_mirror(), answer, skip, context })
+            Ok(BlobDownload {
+                size,
+                is_from_mirror: endpoint.is_mirror(),
+                answer,
+                skip,
+                next_timeout: self.settings.blob_timeout,
+                later_timeout: self.settings.response_timeout,
+                context,
+            })
         })
         .await
     }
@@ -177,8 +218,8 @@ impl Registries {
     pub(crate) async fn try_login(&self, registry: &str, login: &Login) -> Result<(), RegistryError> {
         let endpoint = self.settings.endpoint(registry);
         let context = endpoint.context(String::new(), Some(login));
-        let tried =
-            async { self.with_timeout(self.client(&endpoint, Some(login.clone()))?.try_login()).await };
+        let limit = self.settings.response_timeout;
+        let tried = async { within(limit, self.client(&endpoint, Some(login.clone()))?.try_login()).await };
         match tried.await.map_err(|why| why.with_context(&context)) {
             // The login was accepted; the address just has no content.
             Err(RegistryError::NotFound { .. }) => Ok(()),
@@ -191,6 +232,7 @@ impl Registries {
         let changed = self.credentials.merge(credentials)?;
         if changed {
             self.clear_failures();
+            locked(&self.manifests).clear();
         }
         Ok(changed)
     }
@@ -223,11 +265,13 @@ impl Registries {
         endpoints
     }
 
-    /// Tries the mirrors and the registry itself. Returns the first success, or the registry's error.
+    /// Tries the mirrors and the registry itself. Returns the first success, or the registry's error. Each endpoint
+    /// has the time `limit`.
     async fn try_endpoints<T, F: Future<Output = Result<T, RequestFailure>>>(
         &self,
         reference: &Reference,
         order: Order,
+        limit: Duration,
         ask: impl Fn(Endpoint, Client) -> F,
     ) -> Result<T, RegistryError> {
         let mut last = RegistryError::NoRegistry { image: reference.to_string() };
@@ -239,7 +283,7 @@ impl Registries {
             let client =
                 login.map_err(RequestFailure::Credentials).and_then(|login| self.client(&endpoint, login));
             let answer = match client {
-                Ok(client) => self.with_timeout(ask(endpoint, client)).await,
+                Ok(client) => within(limit, ask(endpoint, client)).await,
                 Err(why) => Err(why),
             };
             match answer {
@@ -250,12 +294,16 @@ impl Registries {
                 Err(why) => last = why.with_context(&context),
             }
         }
+        if let RegistryError::Denied { registry, image, user: None } = &last
+            && let Some(login) = self.credentials.unsupported_login(registry)
+        {
+            return Err(RegistryError::UnsupportedLogin {
+                registry: registry.clone(),
+                image: image.clone(),
+                login,
+            });
+        }
         Err(last)
-    }
-
-    async fn with_timeout<T, F: Future<Output = Result<T, RequestFailure>>>(&self, request: F) -> F::Output {
-        let limit = self.settings.response_timeout;
-        timeout(limit, request).await.unwrap_or(Err(RequestFailure::Timeout(limit)))
     }
 
     /// Logs a mirror's error, because users only see the registry's. A mirror that did not respond is tried
@@ -282,15 +330,17 @@ impl Registries {
     }
 }
 
+async fn within<T, F: Future<Output = Result<T, RequestFailure>>>(limit: Duration, request: F) -> F::Output {
+    timeout(limit, request).await.unwrap_or(Err(RequestFailure::Timeout(limit)))
+}
+
 impl BlobDownload {
     /// The next bytes; `None` at the end.
     pub(crate) async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, RegistryError> {
         loop {
-            let bytes = self
-                .answer
-                .chunk()
-                .await
-                .map_err(|error| RequestFailure::Interrupted(error).with_context(&self.context))?;
+            let limit = std::mem::replace(&mut self.next_timeout, self.later_timeout);
+            let chunk = self.answer.chunk().map_err(RequestFailure::Interrupted);
+            let bytes = within(limit, chunk).await.map_err(|why| why.with_context(&self.context))?;
             let Some(bytes) = bytes else { return Ok(None) };
             let skip = usize::try_from(self.skip).unwrap_or(usize::MAX).min(bytes.len());
             self.skip -= skip as u64;
@@ -348,10 +398,12 @@ impl Images {
         let trusts_index = self.owner.is_none() || registry == DOCKER_HUB;
         // Limit the total time, because `covey run` is waiting and this may involve several mirrors and
         // indexes.
-        let response_timeout = registries.response_timeout() * 5 / 4;
-        timeout(response_timeout, registries.resolve_variants(reference, wanted, trusts_index).boxed())
-            .await
-            .unwrap_or(Err(RegistryError::Timeout { registry, response_timeout }))
+        let response_timeout = registries.settings.response_timeout * 5 / 4;
+        let resolving = registries.resolve_variants(reference, wanted, trusts_index).boxed();
+        let timed_out = |_| RegistryError::Timeout { registry, response_timeout };
+        let resolved = timeout(response_timeout, resolving).await.map_err(timed_out)??;
+        self.inner.resolutions.note(reference, &resolved);
+        Ok(resolved)
     }
 }
 
@@ -476,7 +528,10 @@ mod tests {
             std::future::ready(Err::<(), _>(failure))
         };
         for _ in 0..2 {
-            let error = registries.try_endpoints(&reference, Order::MirrorsFirst, ask).await.unwrap_err();
+            let error = registries
+                .try_endpoints(&reference, Order::MirrorsFirst, Duration::MAX, ask)
+                .await
+                .unwrap_err();
             assert!(error.to_string().starts_with("registry 127.0.0.1:3 "), "{error}");
         }
         assert_eq!(*locked(&asked), ['1', '2', '3', '2', '3', '1']);

@@ -75,6 +75,9 @@ async fn answer(request: ImageRequest, stream: &mut Stream, images: &Images) -> 
             images.refund_if_shared(&name).await;
             removed.map(changed)
         }
+        ImageRequest::Resolution { reference } => {
+            Ok(ImageResponse::Resolution { pinned: images.inner.resolutions.latest(&reference) })
+        }
         ImageRequest::IsShared { reference, digest } => {
             images.is_shared_here(&reference, &digest).await.map(|shared| ImageResponse::Shared { shared })
         }

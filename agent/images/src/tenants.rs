@@ -385,7 +385,7 @@ impl Images {
             Resolved::Index(variants) => variants.manifests.values().copied().collect(),
         };
         let checking = self.check_possession(reference, manifests).boxed();
-        timeout(self.inner.registries.response_timeout(), checking).await.unwrap_or_else(|_| {
+        timeout(self.inner.registries.small_blob_timeout(), checking).await.unwrap_or_else(|_| {
             let message = format!("the registry of {reference} did not deliver the layers to verify in time");
             let hint = format!("pull the image first: covey image pull {reference}");
             Err(Refusal::new(ErrorCode::Unreachable, message, Some(hint.as_str())))

@@ -47,6 +47,7 @@ use crate::request::{
     read::{self, Query, ReadHandler, list, record, status_unavailable},
     sink::Sink,
 };
+use crate::storage::images::store::MAX_PROGRESS_INTERVAL;
 
 impl ReadHandler for calls::ListJobs {
     type State = ();
@@ -207,7 +208,7 @@ impl ChangeHandler for calls::RunAll {
         mut self,
         mut cx: Context<'_>,
         images: &Images,
-        _: &mut Out,
+        out: &mut Out,
     ) -> Result<Encoded<Self::Response>, Stopped> {
         let jobs = NewJobs {
             left_out: &self.left_out,
@@ -215,7 +216,8 @@ impl ChangeHandler for calls::RunAll {
             owner: self.owner.as_ref(),
             keep_images: self.keep_images,
         };
-        let notes = jobs.prepare(&mut cx, images).await?;
+        let preparing = Box::pin(jobs.prepare(&mut cx, images));
+        let notes = out.during("looking up the images", MAX_PROGRESS_INTERVAL, preparing).await??;
         let response = change::submit(cx, self).await?;
         if notes.is_empty() {
             return Ok(response);

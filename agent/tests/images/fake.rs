@@ -6,6 +6,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use oci_image::{content::Store, digest::Digest};
@@ -42,6 +43,10 @@ pub(crate) enum Answers {
     Basic(&'static str),
     /// Requires this token. The registry issues it for the repository `team/web`.
     Token(&'static str),
+    /// Like `Token`, with a lifetime in seconds. Any other token gets the status 400, as at ECR Public.
+    StrictToken(&'static str, u32),
+    /// Blobs begin only after this time, as in a cache that first fetches them itself.
+    Late(Duration),
 }
 
 /// The content of a path.
@@ -59,6 +64,8 @@ pub(crate) struct Fake {
     answers: Arc<Mutex<Answers>>,
     /// The `Range` headers of all requests for layers.
     layers: Arc<Mutex<Vec<String>>>,
+    /// The method and the path of each request.
+    requests: Arc<Mutex<Vec<String>>>,
     go: Arc<watch::Sender<bool>>,
     /// The bytes sent in endless responses.
     sent: Arc<AtomicUsize>,
@@ -72,6 +79,7 @@ impl Fake {
             content: Arc::default(),
             answers: Arc::new(Mutex::new(Answers::Well)),
             layers: Arc::default(),
+            requests: Arc::default(),
             go: Arc::new(watch::Sender::new(false)),
             sent: Arc::default(),
         };
@@ -102,6 +110,12 @@ impl Fake {
     /// The `Range` headers of requests for layers since the last call.
     pub(crate) fn layers(&self) -> Vec<String> {
         std::mem::take(&mut *self.layers.lock().unwrap())
+    }
+
+    /// The requests since the last call whose paths contain `part`, such as `HEAD /v2/team/web/manifests/1`.
+    pub(crate) fn requests(&self, part: &str) -> Vec<String> {
+        let all = std::mem::take(&mut *self.requests.lock().unwrap());
+        all.into_iter().filter(|request| request.contains(part)).collect()
     }
 
     pub(crate) fn put(&self, path: &str, media_type: &str, bytes: Vec<u8>) {
@@ -140,6 +154,8 @@ impl Fake {
         }
         let head = String::from_utf8(head).unwrap();
         let path = head.split_whitespace().nth(1).unwrap().to_string();
+        let method = head.split_whitespace().next().unwrap();
+        self.requests.lock().unwrap().push(format!("{method} {path}"));
         let header = |name: &str| {
             let mut lines = head.lines().filter_map(|line| line.split_once(':'));
             lines.find(|(n, _)| n.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim().to_string())
@@ -167,7 +183,19 @@ impl Fake {
                 let body = format!("{{\"access_token\": \"{token}\", \"expires_in\": 60}}");
                 return respond(&mut stream, if asked { 200 } else { 403 }, "", body.as_bytes()).await;
             }
-            Answers::Token(token) if header("authorization") != Some(format!("Bearer {token}")) => {
+            Answers::StrictToken(token, seconds) if path.starts_with("/token") => {
+                let body = format!("{{\"token\": \"{token}\", \"expires_in\": {seconds}}}");
+                return respond(&mut stream, 200, "", body.as_bytes()).await;
+            }
+            Answers::StrictToken(token, _)
+                if header("authorization").is_some_and(|it| !it.ends_with(token)) =>
+            {
+                return respond(&mut stream, 400, "", br#"{"errors": [{"code": "DENIED"}]}"#).await;
+            }
+            Answers::Late(delay) if path.contains("/blobs/") => tokio::time::sleep(*delay).await,
+            Answers::Token(token) | Answers::StrictToken(token, _)
+                if header("authorization") != Some(format!("Bearer {token}")) =>
+            {
                 let asks = format!(
                     "WWW-Authenticate: Bearer realm=\"http://{}/token\",service=\"test\"\r\n",
                     self.host
@@ -182,6 +210,10 @@ impl Fake {
             return respond(&mut stream, 404, "", body).await;
         };
         let kind = format!("Content-Type: {media_type}\r\n");
+        if method == "HEAD" {
+            let digest = format!("{kind}Docker-Content-Digest: {}\r\n", Digest::of(&bytes));
+            return respond(&mut stream, 200, &digest, b"").await;
+        }
         match bytes.len() < MIN_LAYER_BYTES {
             true => respond(&mut stream, 200, &kind, &bytes).await,
             false => self.serve_layer(stream, answers, &kind, bytes, header("range")).await,

@@ -6,13 +6,14 @@ use agent_images::{FetchPhase, registry::Settings};
 use api::Secret;
 use model::{error::ErrorCode, image::Pinned};
 use oci_image::digest::Digest;
+use serde_json::json;
 use tokio::sync::mpsc;
 use wire::images::Login;
 
 use super::{
     fake::{Answers, Fake},
     image::load,
-    node::{Node, cell, cell_with, is_over},
+    node::{Node, TIMEOUT, cell, cell_with, is_over},
 };
 
 const LAYERS: [usize; 2] = [3_000_000, 200_000];
@@ -179,6 +180,72 @@ async fn a_token_comes_from_the_service_that_the_registry_names() {
     assert!(nodes[0].whole(&image));
     let other = format!("{}/team/other:1", fake.host);
     assert_eq!(pull(&nodes[0], &other).await.map(|_| ()).unwrap_err().code, ErrorCode::Denied);
+}
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_is_replaced_when_it_expires_or_is_rejected() {
+    let (fake, name, _, nodes) = one_image(&["h1"]).await;
+    let tokens_for_pull = async |answers| {
+        fake.answers(answers);
+        pull(&nodes[0], &name).await.unwrap();
+        fake.requests("/token").len()
+    };
+    assert_eq!(tokens_for_pull(Answers::StrictToken("first", 3600)).await, 1);
+    assert_eq!(tokens_for_pull(Answers::StrictToken("first", 3600)).await, 0);
+    assert_eq!(tokens_for_pull(Answers::StrictToken("second", 0)).await, 1, "the first has ended early");
+    assert_eq!(tokens_for_pull(Answers::StrictToken("second", 0)).await, 1, "the second has expired");
+}
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blob_may_take_longer_to_begin_than_other_responses() {
+    let (fake, name, image, _) = one_image(&["h1"]).await;
+    let response_timeout = Duration::from_secs(4);
+    let nodes = cell_with(&["h1"], Settings { response_timeout, ..Settings::named_only() }).await;
+    fake.answers(Answers::Late(response_timeout + Duration::from_secs(1)));
+    pull(&nodes[0], &name).await.unwrap();
+    assert!(nodes[0].whole(&image));
+}
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tag_is_resolved_once_for_the_cell_and_without_a_download() {
+    let (fake, name, image, nodes) = one_image(&["h1", "h2"]).await;
+    let pinned = nodes[0].images.resolve(&name).await.unwrap();
+    let (_fetch, end) = nodes[1].fetch_until(&name, image, is_over).await;
+    let FetchPhase::Done(fetched) = end else { panic!("{end:?}") };
+    nodes[1].images.name_pulled_image(&name, Pinned(&pinned), &fetched).await;
+    assert!(nodes[1].names().iter().any(|known| known.starts_with(&name)));
+    let head = "HEAD /v2/team/web/manifests/1";
+    assert_eq!(fake.requests("/manifests/"), [head, &format!("GET /v2/team/web/manifests/{image}")]);
+    // A stack that follows the tag asks again and again.
+    assert_eq!(nodes[0].images.resolve_at_registry(&name).await.unwrap(), pinned);
+    assert_eq!(fake.requests("/manifests/"), [head]);
+}
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_that_only_docker_can_use_is_named() {
+    let (fake, name, _, _) = one_image(&["h1"]).await;
+    let host = &fake.host;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let settings =
+        Settings { auth_file: Some(file.path().into()), response_timeout: TIMEOUT, ..Settings::named_only() };
+    let nodes = cell_with(&["h1"], settings).await;
+    for (config, named) in [
+        (json!({"credsStore": "pass", "credHelpers": {host: "ecr-login"}}), "docker-credential-ecr-login"),
+        (json!({"credsStore": "pass", "auths": {host: {}}}), "docker-credential-pass"),
+        (json!({"auths": {host: {"auth": "MDAwMDo=", "identitytoken": "secret"}}}), "the `identitytoken` in"),
+    ] {
+        std::fs::write(file.path(), config.to_string()).unwrap();
+        fake.answers(Answers::Well);
+        pull(&nodes[0], &name).await.expect("a public image needs no login");
+        fake.answers(Answers::Basic("Basic YW5uOnNlY3JldA=="));
+        let refusal = pull(&nodes[0], &name).await.map(|_| ()).unwrap_err();
+        assert_eq!(refusal.code, ErrorCode::Denied);
+        assert!(refusal.message.contains(named) && !refusal.message.contains("secret"), "{refusal}");
+    }
 }
 
 /// Users can name any registry, even a malicious one.

@@ -122,7 +122,8 @@ async fn a_host_that_redirects_to_itself_does_not_get_the_authorization() {
     let to = format!("http://{}/first", store.address);
     let refusal = pull(move |given| given.map_or_else(|| challenge("Basic"), |_| redirect(&to))).await;
     assert_eq!(refusal.code, ErrorCode::NotFound, "{refusal}");
-    assert_eq!(store.asked(), [("/first".into(), false), ("/second".into(), false)]);
+    // A GET follows the HEAD that has failed.
+    assert_eq!(store.asked(), ["/first", "/second", "/first", "/second"].map(|path| (path.into(), false)));
 }
 
 #[testing::needs(root)]
@@ -133,7 +134,8 @@ async fn only_the_registry_can_name_a_token_service() {
     let store = Host::start(None, move |_, _| challenge(&asks));
     let to = format!("http://{}/blob", store.address);
     assert_eq!(pull(move |_| redirect(&to)).await.code, ErrorCode::Denied);
-    assert_eq!((store.asked().len(), service.asked().len()), (1, 0));
+    // A GET follows the HEAD that has failed.
+    assert_eq!((store.asked().len(), service.asked().len()), (2, 0));
 }
 
 #[testing::needs(root)]

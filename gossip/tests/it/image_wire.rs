@@ -45,6 +45,7 @@ fn questions() -> Vec<PeerRequest> {
         },
         ImageRequest::IsShared { reference: "web:1".into(), digest: digest() },
         ImageRequest::HaveInImages { manifests: vec![digest()], digests: vec![digest()] },
+        ImageRequest::Resolution { reference: "web:1".into() },
     ]
     .map(PeerRequest::Image)
     .into()
@@ -73,6 +74,7 @@ fn told() -> Vec<PeerResponse> {
             kept: vec!["app:1".into()],
         },
         ImageResponse::Shared { shared: true },
+        ImageResponse::Resolution { pinned: Some(name().digest) },
     ]
     .map(PeerResponse::Image)
     .into()

@@ -40,6 +40,8 @@ pub enum ImageRequest {
     IsShared { reference: String, digest: String },
     /// Like `Have`, but only for blobs that belong to one of these manifests. The response is `Blobs`.
     HaveInImages { manifests: Vec<String>, digests: Vec<String> },
+    /// Asks what the registry last told the node about a tag. The response is `Resolution`.
+    Resolution { reference: String },
 }
 
 /// The response, or a part of it.
@@ -60,6 +62,10 @@ pub enum ImageResponse {
     },
     Shared {
         shared: bool,
+    },
+    /// The text of a `Pinned`, unless the node does not remember the tag.
+    Resolution {
+        pinned: Option<String>,
     },
     Copying {
         done: u64,

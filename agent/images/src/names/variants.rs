@@ -1,8 +1,6 @@
 //! Multi-architecture images. A job pins the manifests of all architectures (see
 //! `Pinned`), and each node picks its own, so fetches and the store only deal with manifests.
 
-use std::time::Duration;
-
 use model::{
     error::{ErrorCode, Refusal},
     image::{Architecture, Pinned, pin},
@@ -11,9 +9,6 @@ use oci_image::{content::NamedImage, digest::Digest, manifest::Variants, process
 use tokio::time::timeout;
 
 use crate::{Images, invalid};
-
-/// The timeout for fetching an image's manifest and config while `covey run` waits.
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the manifest for this node's architecture. `name` is used in the error message.
 ///
@@ -64,12 +59,13 @@ impl Images {
         name: &str,
         digest: Digest,
     ) -> Result<oci_image::content::Image, Refusal> {
-        match timeout(DESCRIBE_TIMEOUT, self.describe(name, digest)).await {
+        let limit = self.inner.registries.small_blob_timeout();
+        match timeout(limit, self.describe(name, digest)).await {
             Ok(Ok(image)) => Ok(image),
             Ok(Err(error)) if error.is_permanent() => Err(invalid(error)),
             Ok(Err(error)) => Err(Refusal::new(ErrorCode::Unreachable, error, None)),
             Err(_) => {
-                let seconds = DESCRIBE_TIMEOUT.as_secs();
+                let seconds = limit.as_secs();
                 let message = format!("the config of {name} did not arrive within {seconds} s");
                 Err(Refusal::new(ErrorCode::Unreachable, message, Some("try again")))
             }

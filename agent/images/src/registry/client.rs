@@ -8,13 +8,14 @@ use std::{
 };
 
 use api::Secret;
-use oci_image::content::ImageBlob;
+use oci_image::{content::ImageBlob, digest::Digest};
 use reqwest::{
-    Certificate, RequestBuilder, Response, StatusCode, Url,
+    Certificate, Method, RequestBuilder, Response, StatusCode, Url,
     header::{ACCEPT, AUTHORIZATION, HeaderMap, LOCATION, RANGE, WWW_AUTHENTICATE},
     redirect::Policy,
 };
 use serde::Deserialize;
+use tokio::time::Instant;
 use wire::images::Login;
 
 use super::{endpoint::Endpoint, error::RequestFailure};
@@ -31,6 +32,10 @@ const MAX_ERROR_BYTES: usize = 16 << 10;
 const MAX_GRANTS: usize = 1000;
 /// The maximum size of a token in bytes, which bounds the cache.
 const MAX_TOKEN_BYTES: usize = 32 << 10;
+/// How long a token lasts if its service does not say, according to the protocol.
+const DEFAULT_TOKEN_LIFETIME_S: u64 = 60;
+const MAX_TOKEN_LIFETIME_S: u64 = 24 * 3600;
+const DIGEST_HEADER: &str = "docker-content-digest";
 const MAX_REDIRECTS: usize = 10;
 /// With less time to connect, a busy node would take a reachable registry for an unreachable one.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -42,7 +47,6 @@ pub(super) struct Client {
     /// The base URL, such as `https://HOST`.
     root: String,
     login: Option<Login>,
-    response_timeout: Duration,
     /// The cached authorization for each scope. An expired one is requested again.
     granted: Arc<Mutex<BTreeMap<String, Authorization>>>,
 }
@@ -51,14 +55,30 @@ pub(super) struct Client {
 enum Authorization {
     /// Basic authentication with each request.
     Login(Login),
-    Token(Secret),
+    Token {
+        token: Secret,
+        /// A little before the token expires.
+        renew_at: Instant,
+    },
 }
 
-/// The response of a token service. It has either of the fields or, like Docker Hub's, both.
-#[derive(Deserialize)]
+impl Authorization {
+    fn is_current(&self) -> bool {
+        match self {
+            Authorization::Login(_) => true,
+            Authorization::Token { renew_at, .. } => Instant::now() < *renew_at,
+        }
+    }
+}
+
+/// The response of a token service. It has either of the tokens or, like Docker Hub's, both.
+#[derive(Default, Deserialize)]
 struct Token {
     token: Option<Secret>,
     access_token: Option<Secret>,
+    /// In seconds. A value of another type does not make the token unusable.
+    #[serde(default)]
+    expires_in: serde_json::Value,
 }
 
 impl Client {
@@ -76,7 +96,6 @@ impl Client {
                 // `send` follows redirects itself.
                 .redirect(Policy::none())
                 .connect_timeout(MIN_CONNECT_TIMEOUT.max(response_timeout / 2))
-                .read_timeout(response_timeout)
                 .user_agent(concat!("covey/", env!("CARGO_PKG_VERSION")))
         };
         let http = match builder().tls_certs_merge(roots.iter().cloned()).build() {
@@ -87,7 +106,7 @@ impl Client {
         let http = http.map_err(RequestFailure::Http)?;
         let scheme = if endpoint.plain_http { "http" } else { "https" };
         let root = format!("{scheme}://{}", endpoint.api());
-        Ok(Client { http, root, login, response_timeout, granted: Arc::default() })
+        Ok(Client { http, root, login, granted: Arc::default() })
     }
 
     pub(super) fn login(&self) -> Option<&Login> {
@@ -96,10 +115,34 @@ impl Client {
 
     /// Fetches a manifest. `version` is a tag or a digest.
     pub(super) async fn manifest(&self, repository: &str, version: &str) -> Result<Vec<u8>, RequestFailure> {
+        read_body(self.request_manifest(Method::GET, repository, version).await?).await
+    }
+
+    /// Asks for a tag's digest with HEAD, which Docker Hub does not count as a pull. Returns `None` if only a GET can
+    /// tell: the header is optional, and an error's explanation is in the body.
+    pub(super) async fn digest_of(
+        &self,
+        repository: &str,
+        tag: &str,
+    ) -> Result<Option<Digest>, RequestFailure> {
+        match self.request_manifest(Method::HEAD, repository, tag).await {
+            Ok(answer) => {
+                Ok(answer.headers().get(DIGEST_HEADER).and_then(|it| it.to_str().ok()?.parse().ok()))
+            }
+            Err(RequestFailure::Status { .. }) => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn request_manifest(
+        &self,
+        method: Method,
+        repository: &str,
+        version: &str,
+    ) -> Result<Response, RequestFailure> {
         let url = format!("{}/v2/{repository}/manifests/{version}", self.root);
-        let answer =
-            self.get(&url, &pull_scope(repository), |request| request.header(ACCEPT, MANIFEST_TYPES)).await?;
-        read_body(answer).await
+        let accept = |request: RequestBuilder| request.header(ACCEPT, MANIFEST_TYPES);
+        self.request(method, &url, &pull_scope(repository), accept).await
     }
 
     /// Requests a blob starting at the offset `from`. A registry that does not support ranges sends the whole
@@ -115,33 +158,41 @@ impl Client {
             0 => request,
             from => request.header(RANGE, format!("bytes={from}-")),
         };
-        self.get(&url, &pull_scope(repository), range).await
+        self.request(Method::GET, &url, &pull_scope(repository), range).await
     }
 
     /// Whether the registry accepts this client at all.
     pub(super) async fn try_login(&self) -> Result<(), RequestFailure> {
-        self.get(&format!("{}/v2/", self.root), "", |request| request).await.map(drop)
+        self.request(Method::GET, &format!("{}/v2/", self.root), "", |request| request).await.map(drop)
     }
 
-    /// Sends a GET request, and returns the response if it is successful. After a 401, obtains the
+    /// Sends a request, and returns the response if it is successful. After a 401, obtains the
     /// authorization that the registry asks for, and retries once.
-    async fn get(
+    async fn request(
         &self,
+        method: Method,
         url: &str,
         scope: &str,
         with: impl Fn(RequestBuilder) -> RequestBuilder,
     ) -> Result<Response, RequestFailure> {
         let send = async |granted: Option<&Authorization>| {
-            let request = with(self.http.get(url));
+            let request = with(self.http.request(method.clone(), url));
             let request = match granted {
                 Some(Authorization::Login(login)) => request.basic_auth(&login.user, Some(&login.password.0)),
-                Some(Authorization::Token(token)) => request.bearer_auth(&token.0),
+                Some(Authorization::Token { token, .. }) => request.bearer_auth(&token.0),
                 None => request,
             };
             self.send(request).await
         };
-        let known = locked(&self.granted).get(scope).cloned();
-        let answer = send(known.as_ref()).await?;
+        let known = locked(&self.granted).get(scope).cloned().filter(Authorization::is_current);
+        let mut answer = send(known.as_ref()).await?;
+        // A token can end early, and not every registry then responds with 401. ECR Public uses 400.
+        if matches!(known, Some(Authorization::Token { .. }))
+            && [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN].contains(&answer.status())
+        {
+            locked(&self.granted).remove(scope);
+            answer = send(None).await?;
+        }
         // Only the registry may name a token service, which gets the password. A host to which it redirects may not.
         let is_of_registry = Url::parse(url).is_ok_and(|asked| asked.origin() == answer.url().origin());
         if answer.status() != StatusCode::UNAUTHORIZED || !is_of_registry {
@@ -164,14 +215,10 @@ impl Client {
     /// Sends a request and follows redirects. The authorization is dropped for good after a redirect to
     /// another host; reqwest would send it again on a second redirect within that host.
     async fn send(&self, request: RequestBuilder) -> Result<Response, RequestFailure> {
-        let failed = |error: reqwest::Error| match error.is_timeout() && !error.is_connect() {
-            true => RequestFailure::Timeout(self.response_timeout),
-            false => RequestFailure::Http(error),
-        };
-        let mut request = request.build().map_err(failed)?;
+        let mut request = request.build().map_err(RequestFailure::Http)?;
         for _ in 0..=MAX_REDIRECTS {
             let next = request.try_clone();
-            let answer = self.http.execute(request).await.map_err(failed)?;
+            let answer = self.http.execute(request).await.map_err(RequestFailure::Http)?;
             let Some((mut next, to)) = next.zip(redirect_of(&answer)) else { return Ok(answer) };
             if to.origin() != next.url().origin() {
                 next.headers_mut().remove(AUTHORIZATION);
@@ -203,14 +250,19 @@ impl Client {
             Some(login) => request.basic_auth(&login.user, Some(&login.password.0)),
             None => request,
         };
+        let requested = Instant::now();
         let answer = self.send(request).await?;
         if answer.status().is_client_error() && answer.status() != StatusCode::TOO_MANY_REQUESTS {
             return Err(RequestFailure::Denied);
         }
         let text = read_body(check_status(answer).await?).await?;
-        let token = serde_json::from_slice::<Token>(&text).ok();
-        match token.and_then(|it| it.token.filter(|token| !token.0.is_empty()).or(it.access_token)) {
-            Some(token) if token.0.len() <= MAX_TOKEN_BYTES => Ok(Some(Authorization::Token(token))),
+        let Token { token, access_token, expires_in } = serde_json::from_slice(&text).unwrap_or_default();
+        let lifetime_s = expires_in.as_u64().unwrap_or(DEFAULT_TOKEN_LIFETIME_S).min(MAX_TOKEN_LIFETIME_S);
+        let renew_at = requested + Duration::from_secs(lifetime_s) * 9 / 10;
+        match token.filter(|token| !token.0.is_empty()).or(access_token) {
+            Some(token) if token.0.len() <= MAX_TOKEN_BYTES => {
+                Ok(Some(Authorization::Token { token, renew_at }))
+            }
             Some(_) => Err(RequestFailure::InvalidResponse(format!(
                 "its token has more than {} KiB",
                 MAX_TOKEN_BYTES >> 10

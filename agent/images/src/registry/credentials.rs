@@ -33,10 +33,14 @@ struct StoredCredentials {
 }
 
 /// The parts of Docker's `config.json` that are used.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct DockerConfig {
-    #[serde(default)]
     auths: BTreeMap<String, DockerAuth>,
+    /// The credential helper of each registry.
+    cred_helpers: BTreeMap<String, String>,
+    /// The credential helper of all other registries.
+    creds_store: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -45,6 +49,14 @@ struct DockerAuth {
     auth: Option<String>,
     username: Option<String>,
     password: Option<String>,
+    /// An OAuth refresh token, which takes the place of the password.
+    identitytoken: Option<String>,
+}
+
+impl DockerAuth {
+    fn has_identity_token(&self) -> bool {
+        self.identitytoken.as_ref().is_some_and(|token| !token.is_empty())
+    }
 }
 
 pub(super) struct Credentials {
@@ -99,26 +111,46 @@ impl Credentials {
             (login, _) => Ok(login),
         }
     }
+
+    /// Describes the file's way to log in to the registry, if Docker supports that way and covey does not.
+    pub(super) fn unsupported_login(&self, registry: &str) -> Option<String> {
+        let path = self.file.as_deref()?;
+        let DockerConfig { auths, cred_helpers, creds_store } = read_config(path).ok()?;
+        let path = path.display();
+        if entry_of(auths, registry).is_some_and(|auth| auth.has_identity_token()) {
+            return Some(format!("the `identitytoken` in {path}"));
+        }
+        let helper = entry_of(cred_helpers, registry).or(creds_store).filter(|name| !name.is_empty())?;
+        Some(format!("the credential helper docker-credential-{helper}, which {path} names"))
+    }
 }
 
-/// Looks up a registry's login in a Docker `config.json`. The file is read on every call, so changes take
-/// effect without restarting the agent.
-fn from_file(path: &Path, registry: &str) -> Result<Option<Login>, CredentialsError> {
+/// Reads a Docker `config.json`. The file is read for every request, so changes take effect without restarting the
+/// agent.
+fn read_config(path: &Path) -> Result<DockerConfig, CredentialsError> {
     let failed = |why: String| CredentialsError::File { path: path.to_path_buf(), why };
     let text = if_found(fs::read(path)).map_err(|error| failed(error.to_string()))?;
-    let Some(text) = text else { return Ok(None) };
+    let Some(text) = text else { return Ok(DockerConfig::default()) };
     // The parser's error message could quote a secret.
-    let config: DockerConfig = serde_json::from_slice(&text).map_err(|error| {
+    serde_json::from_slice(&text).map_err(|error| {
         failed(format!("line {} does not have the format of Docker's config.json", error.line()))
-    })?;
-    let Some((_, found)) = config.auths.into_iter().find(|(key, _)| host(key) == registry) else {
-        return Ok(None);
-    };
+    })
+}
+
+fn entry_of<T>(table: BTreeMap<String, T>, registry: &str) -> Option<T> {
+    table.into_iter().find(|(key, _)| host(key) == registry).map(|(_, entry)| entry)
+}
+
+/// Looks up a registry's user and password in a Docker `config.json`.
+fn from_file(path: &Path, registry: &str) -> Result<Option<Login>, CredentialsError> {
+    let failed = |why: String| CredentialsError::File { path: path.to_path_buf(), why };
+    let found = entry_of(read_config(path)?.auths, registry).filter(|auth| !auth.has_identity_token());
+    let Some(found) = found else { return Ok(None) };
     let login = |user: &str, password: &str| Login { user: user.into(), password: Secret(password.into()) };
     if let (Some(user), Some(password)) = (&found.username, &found.password) {
         return Ok(Some(login(user, password)));
     }
-    let Some(encoded) = found.auth else { return Ok(None) };
+    let Some(encoded) = found.auth.filter(|auth| !auth.is_empty()) else { return Ok(None) };
     let decoded = STANDARD.decode(encoded.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     match decoded.as_deref().and_then(|text| text.split_once(':')) {
         Some((user, password)) => Ok(Some(login(user, password))),

@@ -26,9 +26,12 @@ pub struct Settings {
     pub auth_file: Option<PathBuf>,
     /// Mirrors that are tried first: `"docker.io" = ["mirror.example.org"]`.
     pub mirror: BTreeMap<String, Vec<Mirror>>,
-    /// Time limit for a response, and for each chunk of a blob.
+    /// Time limit for a response, and for each further chunk of a blob.
     #[serde(skip)]
     pub response_timeout: Duration,
+    /// Time limit for a blob to begin. A pull-through cache may first fetch the whole blob itself.
+    #[serde(skip)]
+    pub blob_timeout: Duration,
 }
 
 impl Default for Settings {
@@ -41,6 +44,7 @@ impl Default for Settings {
             mirror: BTreeMap::new(),
             auth_file: None,
             response_timeout: Duration::from_secs(8),
+            blob_timeout: Duration::from_secs(120),
         }
     }
 }

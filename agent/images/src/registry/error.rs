@@ -36,6 +36,10 @@ pub enum RegistryError {
     Timeout { registry: String, response_timeout: Duration },
     #[error("registry {registry} {}", denied(registry, image, user))]
     Denied { registry: String, image: String, user: Option<String> },
+    #[error(
+        "registry {registry} needs a login for {image}, or does not have it. covey cannot use {login}. Log in with a password or an access token: covey image login {registry} --user U --password-stdin"
+    )]
+    UnsupportedLogin { registry: String, image: String, login: String },
     #[error("registry {registry} has no {image}")]
     NotFound { registry: String, image: String },
     #[error("registry {registry} is rate limiting (too many requests): try again later, or log in to it")]
@@ -72,7 +76,7 @@ impl RegistryError {
     pub fn code(&self) -> ErrorCode {
         match self {
             RegistryError::NotFound { .. } | RegistryError::NoRegistry { .. } => ErrorCode::NotFound,
-            RegistryError::Denied { .. } => ErrorCode::Denied,
+            RegistryError::Denied { .. } | RegistryError::UnsupportedLogin { .. } => ErrorCode::Denied,
             RegistryError::UnusableImage { .. } => ErrorCode::Invalid,
             _ => ErrorCode::Unreachable,
         }

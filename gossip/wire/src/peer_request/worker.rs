@@ -130,6 +130,7 @@ impl PeerRequest {
                 ImageRequest::Prune { .. } => ToWorker,
                 ImageRequest::Names { .. }
                 | ImageRequest::HaveInImages { .. }
+                | ImageRequest::Resolution { .. }
                 | ImageRequest::Copy { .. }
                 | ImageRequest::Remove { .. }
                 | ImageRequest::Loaded { .. }

@@ -429,14 +429,16 @@ impl DirectHandler for calls::InspectImage {
     type State = Images;
 
     /// The ports that an image exposes.
-    async fn respond(self, cx: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
+    async fn respond(self, cx: &Context<'_>, images: &Images, client: Client<'_>) -> Responded<Self> {
         let name = self.reference.as_str();
         // Reject `file://` references: resolving one would build an image, which needs a right. Such an image
         // exposes no ports anyway.
         Reference::from_str(name).map_err(invalid)?;
-        let pinned = resolve(cx, images, name).await?;
+        let what = format!("looking up {name}");
+        let pinned = client.out.during(&what, MAX_PROGRESS_INTERVAL, resolve(cx, images, name)).await??;
         let digest = Pinned(&pinned).digest();
-        let image = config(cx, images, name, Pinned(&pinned)).await?;
+        let reading = config(cx, images, name, Pinned(&pinned));
+        let image = client.out.during(&what, MAX_PROGRESS_INTERVAL, reading).await??;
         let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
         let volumes = image.volumes.iter().cloned().collect();
         Ok(ImagePorts {
