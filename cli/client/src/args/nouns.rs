@@ -237,8 +237,8 @@ pub(crate) enum Cell {
     /// caddy:2.11.4-alpine, pinned by digest.
     ///
     /// build-image, git-image: an image with buildah and a shell, for builds in the cell (default:
-    /// quay.io/buildah/stable:v1.43.0), and one with git and ssh, for `covey stack follow` (default:
-    /// docker.io/alpine/git:v2.49.1).
+    /// quay.io/buildah/stable:v1.46.1), and one with git and ssh, for `covey stack follow` (default:
+    /// docker.io/alpine/git:v2.54.0).
     ///
     /// brake-nodes, brake-rate: if brake-nodes nodes (default 6) are lost within a minute, only brake-rate of
     /// their tasks (default 20) are replaced per second.

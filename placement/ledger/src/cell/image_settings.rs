@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::settings::Settings;
 
-const DEFAULT_BUILD_IMAGE: &str = "quay.io/buildah/stable:v1.43.0";
-const DEFAULT_GIT_IMAGE: &str = "docker.io/alpine/git:v2.49.1";
+const DEFAULT_BUILD_IMAGE: &str = "quay.io/buildah/stable:v1.46.1";
+const DEFAULT_GIT_IMAGE: &str = "docker.io/alpine/git:v2.54.0";
 
 /// In the ledger, `None` means the default. In a command, `None` means no change, and an empty string restores the
 /// default.
