@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from ship import images
-from ship.world import CACHE, OUTSIDE, REGISTRY, SERVERS, check, lacks, same, says, scenario
+from ship.world import CACHE, OUTSIDE, REGISTRY, SERVERS, World, check, lacks, same, says, scenario
 
 NOTES = Path(__file__).resolve().parents[2] / "examples/notes"
 COMPOSE = "services:\n  app:\n    build: .\n    init: true\n    command: sleep 9999\n"
@@ -41,6 +41,18 @@ FEATURES_COMPOSE = """services:
 secrets:
   token: { file: ../token }
 """
+
+MOUNTS = """FROM base:lab AS make
+COPY source /out/source
+FROM base:lab AS context
+RUN --mount=target=/src cp /src/source /context
+FROM base:lab AS stage
+RUN --mount=type=bind,from=make,source=/out,target=/in cp /in/source /stage
+FROM base:lab
+COPY --from=context /context /out/
+COPY --from=stage /stage /out/
+"""
+MOUNTED_LINK = "FROM base:lab\nRUN --mount=type=bind,source=link,target=/in mkdir /out && cp /in /out/link\n"
 
 HOG = """FROM base:lab
 RUN echo hogging-$((6 * 7)); \\
@@ -127,6 +139,18 @@ def dockerfile_features(world):
     world.covey("up --wait", "shop")
     same(inside("cat /out/runs /context/source"), ["run", "run", "2"])
     check("old" not in inside("ls /context"), "the deleted file to leave the context")
+
+
+@scenario()
+def mounted_files_are_never_stale(world: World) -> None:
+    world.enable_builds()
+    world.write("shop", {"compose.yaml": COMPOSE, "link": Path("source")})
+    # The return to an earlier text finds the stage `make` in the cache.
+    for dockerfile, texts in ((MOUNTS, ("one", "two", "one")), (MOUNTED_LINK, ("three", "four"))):
+        for text in texts:
+            world.write("shop", {"Dockerfile": dockerfile, "source": f"{text}\n"})
+            world.covey("up --wait", "shop")
+            same(set(world.covey("exec shop-app -- sh -c 'cat /out/*'").split()), {text})
 
 
 @scenario()

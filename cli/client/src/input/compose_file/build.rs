@@ -1,5 +1,6 @@
 //! Implements `build:`, with a builder on this machine or in the cell.
 
+mod cache;
 mod cell;
 mod local;
 mod task;
@@ -97,9 +98,9 @@ pub(super) async fn build_images(
     }
     let chosen = request.options.builder;
     if chosen != Some(Builder::Cell)
-        && let Some(program) = local::find_builder()
+        && let Some(builder) = local::find_builder()
     {
-        return local::build(program, &all, session).await;
+        return local::build(&builder, &all, session).await;
     }
     let why = "neither docker, podman nor buildctl works on this machine";
     if chosen == Some(Builder::Local) {

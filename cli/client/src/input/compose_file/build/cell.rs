@@ -14,7 +14,7 @@ use oci_image::{digest::Digest, reference::Reference};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{
-    OUTPUT_HINT, Wanted,
+    OUTPUT_HINT, Wanted, cache,
     task::{Task, missing_image, succeeded},
 };
 use crate::{
@@ -189,6 +189,8 @@ impl<'a> Image<'a> {
             task.must(self.service(), &["secret", &number.to_string()], value.clone()).await?;
             options.push(format!("--secret=id={id},src=/dev/shm/secrets/{number}"));
         }
+        let version = task.must(self.service(), &["version"], Vec::new()).await?;
+        options.extend(cache::option(&version, Some(&self.context.dockerfile), &build.context));
 
         let mut step = vec!["build"];
         step.extend(options.iter().map(String::as_str));

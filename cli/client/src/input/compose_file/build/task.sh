@@ -73,6 +73,9 @@ prepare)
     configure
     prune
     ;;
+version)
+    buildah --version | sed 's/^[^0-9]*//'
+    ;;
 manifest)
     cat "$own/manifest" 2>/dev/null || true
     ;;
