@@ -14,6 +14,16 @@ import sys
 import tarfile
 from pathlib import Path
 
+CACHE = Path(os.environ.get("COVEY_CACHE", Path.home() / ".cache/covey"))
+
+
+def tool(name: str) -> str:
+    """Finds a program that `test-vms/scripts/needs ship` takes from conda-forge."""
+    program = shutil.which(name, path=f"{CACHE}/tools/{name}/bin:{os.environ['PATH']}")
+    if not program:
+        raise FileNotFoundError(f"{name} is missing; run `test-vms/scripts/needs ship`")
+    return program
+
 
 def tar(members):
     """`members`: by name, the content of a file, the target of a link, or `None` for a folder that anyone may write."""
@@ -49,7 +59,8 @@ def busybox():
 
 def with_libraries(program):
     """The program in /bin, and its libraries where the loader looks."""
-    listed = output("ldd", program)
+    # ldd fails for a static program.
+    listed = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
     libraries = {f"lib/{name}": Path(path).read_bytes() for name, path in re.findall(r"(\S+) => (/\S+)", listed)}
     loader = {path[1:]: Path(path).read_bytes() for path in re.findall(r"^\s*(/\S+)", listed, re.MULTILINE)}
     return {f"bin/{Path(program).name}": Path(program).read_bytes(), **libraries, **loader}

@@ -17,11 +17,11 @@ from ship.world import SCENARIOS
 
 
 def main():
-    for module in ("builds", "branches", "tags", "hostile"):
+    for module in ("builds", "branches", "checkouts", "tags", "hostile"):
         importlib.import_module(f"ship.{module}")
     names = [scenario.function.__name__ for scenario in SCENARIOS]
     parser = argparse.ArgumentParser(description=__doc__, epilog=f"scenarios: {', '.join(names)}")
-    parser.add_argument("names", nargs="*", metavar="FUNCTION", help="a scenario, or builds, branches, tags or hostile")
+    parser.add_argument("names", nargs="*", metavar="FUNCTION", help="a scenario, or builds, branches, checkouts, tags or hostile")
     parser.add_argument("--binary", type=Path, default=os.environ.get("COVEY", TEST_VMS.parent / "target/debug/covey"), help="default: $COVEY")
     parser.add_argument("--lab-binary", type=Path, default=os.environ.get("COVEY_LAB"), help="default: $COVEY_LAB, or covey-lab beside the binary")
     parser.add_argument("--jobs", type=int, default=1, help="the number of labs at a time")

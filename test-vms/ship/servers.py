@@ -1,16 +1,23 @@
-"""Programs of the host outside the cell: `servers.py git ROOT`, `servers.py alerts FILE` and `servers.py requests URL FILE`."""
+"""Programs of the host outside the cell: `servers.py git ROOT`, `servers.py alerts FILE` and `servers.py requests URL FILE`.
 
+`servers.py stranger FILE` is another git host, and sshd runs `servers.py lfs-authenticate ADDRESS REPOSITORY OPERATION`.
+"""
+
+import json
 import os
 import subprocess
 import sys
 import time
 from base64 import b64encode
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from urllib.request import urlopen
 
 GIT_PORT = 8000
 GIT_LOGIN = "ann:git-token-7f3a"
+GIT_AUTHORIZATION = f"Basic {b64encode(GIT_LOGIN.encode()).decode()}"
 ALERT_PORT = 8001
+STRANGER_PORT = 8002
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -26,13 +33,17 @@ class Handler(BaseHTTPRequestHandler):
 
 
 class Git(Handler):
-    """Runs `git http-backend` for those who know the token."""
+    """Runs `git http-backend` for those who know the token. The LFS objects of `NAME.git` are in `NAME.git/large`."""
 
     def do_GET(self):
         body = self.body()
-        if self.headers["Authorization"] != f"Basic {b64encode(GIT_LOGIN.encode()).decode()}":
+        if self.headers["Authorization"] != GIT_AUTHORIZATION:
             return self.answer(401, [("WWW-Authenticate", 'Basic realm="git"')])
         path, _, query = self.path.partition("?")
+        if path.endswith("/info/lfs/objects/batch"):
+            return self.lfs_batch(path.split("/")[1], json.loads(body)["objects"])
+        if "/large/" in path:
+            return self.answer(200, body=Path(sys.argv[2] + path).read_bytes())
         variables = {
             "PATH": os.environ["PATH"],
             "GIT_PROJECT_ROOT": sys.argv[2],
@@ -48,6 +59,27 @@ class Git(Handler):
         head, _, content = output.partition(b"\r\n\r\n")
         headers = dict(line.split(": ", 1) for line in head.decode().splitlines())
         self.answer(int(headers.pop("Status", "200")[:3]), headers.items(), content)
+
+    do_POST = do_GET
+
+    def lfs_batch(self, repository: str, objects: list[dict]) -> None:
+        for item in objects:
+            path = f"/{repository}/large/{item['oid']}"
+            if Path(sys.argv[2] + path).exists():
+                item["actions"] = {"download": {"href": f"http://{self.headers['Host']}{path}", "header": {"Authorization": GIT_AUTHORIZATION}}}
+            else:
+                item["error"] = {"code": 404, "message": "Object does not exist on the server"}
+        self.answer(200, [("Content-Type", "application/vnd.git-lfs+json")], json.dumps({"objects": objects}).encode())
+
+
+class Stranger(Handler):
+    """Asks for a login, and writes down what it gets."""
+
+    def do_GET(self) -> None:
+        self.body()
+        with open(sys.argv[2], "a") as file:
+            print(self.headers["Authorization"] or "anonymous", file=file)
+        self.answer(401, [("WWW-Authenticate", 'Basic realm="git"')])
 
     do_POST = do_GET
 
@@ -77,6 +109,11 @@ if __name__ == "__main__":
     match sys.argv[1:]:
         case ["git", _]:
             ThreadingHTTPServer(("", GIT_PORT), Git).serve_forever()
+        case ["stranger", _]:
+            ThreadingHTTPServer(("", STRANGER_PORT), Stranger).serve_forever()
+        case ["lfs-authenticate", address, repository, _]:
+            url = f"http://{address}:{GIT_PORT}/{Path(repository).name}/info/lfs"
+            print(json.dumps({"href": url, "header": {"Authorization": GIT_AUTHORIZATION}}))
         case ["alerts", _]:
             ThreadingHTTPServer(("", ALERT_PORT), Alerts).serve_forever()
         case ["requests", url, log]:

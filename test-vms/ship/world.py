@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shutil
 import sys
 from pathlib import Path
 
@@ -11,13 +10,13 @@ from book import images as book_images
 from catalogue import Entry
 from cell import TIMEOUT_S, Failure, end
 from ship import git_image, images, servers
+from ship.images import CACHE
 
-CACHE = Path(os.environ.get("COVEY_CACHE", Path.home() / ".cache/covey"))
 OUTSIDE = "h9"
 ADDRESS = "10.77.0.9"
 REGISTRY = f"{ADDRESS}:5000"
 SERVERS = f"{sys.executable} -B {servers.__file__}"
-GIT = "GIT_CONFIG_GLOBAL=/dev/null /usr/bin/git -c user.name=Ann -c user.email=ann@example.org"
+GIT = "GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_SYSTEM=/dev/null /usr/bin/git -c user.name=Ann -c user.email=ann@example.org"
 # On the bare host, which has its own /etc and /usr. tests/ship.rs downloads the packages. sshd refuses a locked account.
 INSTALL_SSHD = f"""set -e
 grep -q '^changes /usr overlay' /proc/mounts
@@ -65,9 +64,7 @@ def lacks(text, *words):
 
 
 def buildah():
-    program = os.environ.get("BUILDAH") or shutil.which("buildah", path=f"{CACHE}/tools/buildah/bin:{os.environ['PATH']}")
-    check(program, "buildah: run `test-vms/scripts/needs ship`, or set $BUILDAH")
-    return program
+    return os.environ.get("BUILDAH") or images.tool("buildah")
 
 
 class World:
@@ -207,22 +204,23 @@ class World:
 
 
 class Repository:
-    """The repository `shop.git` on the git host, and Ann's clone in the folder `shop`."""
+    """The repository `NAME.git` on the git host, and Ann's clone in the folder `NAME`."""
 
-    def __init__(self, world):
+    def __init__(self, world, name="shop"):
         self.world = world
+        self.name = name
         self.root = world.cell.directory / "git"
-        self.ssh_url = f"ssh://root@{ADDRESS}:2222{self.root}/shop.git"
-        self.http_url = f"http://{servers.GIT_LOGIN}@{ADDRESS}:{servers.GIT_PORT}/shop.git"
-        world.sh(f"{GIT} init -q --bare -b main git/shop.git && {GIT} init -q -b main shop")
-        self.git(f"remote add origin {self.root}/shop.git")
+        self.ssh_url = f"ssh://root@{ADDRESS}:2222{self.root}/{name}.git"
+        self.http_url = f"http://{servers.GIT_LOGIN}@{ADDRESS}:{servers.GIT_PORT}/{name}.git"
+        world.sh(f"{GIT} init -q --bare -b main git/{name}.git && {GIT} init -q -b main {name}")
+        self.git(f"remote add origin {self.root}/{name}.git")
 
     def git(self, arguments):
-        return self.world.sh(f"{GIT} -C shop {arguments}").strip()
+        return self.world.sh(f"{GIT} -C {self.name} {arguments}").strip()
 
     def push(self, message, files, options="", to="HEAD"):
         """Commits the files, and returns the commit's hash."""
-        self.world.write("shop", files)
+        self.world.write(self.name, files)
         self.git("add --all")
         self.git(f"commit -q --allow-empty {options} -m '{message}'")
         self.git(f"push -q --force origin {to}")
@@ -231,14 +229,17 @@ class Repository:
     def serve_http(self):
         return self.world.serve(f"{SERVERS} git {self.root}", servers.GIT_PORT)
 
-    def serve_ssh(self, host_key="host-key"):
+    def serve_ssh(self, host_key="host-key", port=2222):
         """Creates the host's key if it is new."""
         home = self.world.cell.directory
         self.world.sh(f"mkdir -p /run/sshd; test -e {host_key} || ssh-keygen -q -t ed25519 -N '' -f {host_key}")
         self.world.sh(INSTALL_SSHD)
+        self.world.cell.write("sshd-bin/git-lfs-authenticate", f'#!/bin/sh\nexec {SERVERS} lfs-authenticate {ADDRESS} "$@"\n')
+        (home / "sshd-bin/git-lfs-authenticate").chmod(0o755)
         # With another home, the shell does not run this machine's .bashrc.
-        settings = f"-o SetEnv=HOME={home} -o AuthorizedKeysFile={home}/deploy-keys -o StrictModes=no -o PasswordAuthentication=no -o PidFile=none"
-        return self.world.serve(f"/usr/sbin/sshd -D -f /dev/null -p 2222 -h {home}/{host_key} {settings}", 2222)
+        settings = f"-o 'SetEnv=HOME={home} PATH={home}/sshd-bin:/usr/bin:/bin' -o AuthorizedKeysFile={home}/deploy-keys"
+        settings += " -o StrictModes=no -o PasswordAuthentication=no -o PidFile=none"
+        return self.world.serve(f"/usr/sbin/sshd -D -f /dev/null -p {port} -h {home}/{host_key} {settings}", port)
 
     def admit(self, output):
         """Installs the deploy key that `covey stack follow` has printed, and returns it."""

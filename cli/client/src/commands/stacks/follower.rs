@@ -18,7 +18,7 @@ use tokio::{
 
 use self::{
     decide::{Action, Head, Listing},
-    git::Git,
+    git::{Git, GitError},
 };
 use crate::{failure::Failure, output::printable, session::Session};
 
@@ -172,8 +172,18 @@ impl Follower<'_> {
                 return Ok(decide::edits(release));
             }
         }
-        let git = Git::new(following).map_err(Failure::system("prepare a folder for git"))?;
-        let message = git.check_out(head).await.map_err(|why| Setback::Postponed(why.to_string()))?;
+        let new_git = || Git::new(following).map_err(Failure::system("prepare a folder for git"));
+        let git = new_git()?;
+        let message = match git.check_out(head).await {
+            Ok(message) => message,
+            // An outage of the git host is not the commit's fault. `git` may have erased its copy of a refused token.
+            Err(why @ GitError::Incomplete(_)) if new_git()?.list().await.is_ok() => {
+                let text = bounded(printable(&why.to_string()).into_owned());
+                say!("{text}");
+                return Err(Setback::Failed(text));
+            }
+            Err(why) => return Err(Setback::Postponed(why.to_string())),
+        };
         let checkout = child::Checkout { folder: &git.files(), commit: &head.commit, message: &message };
         child::up(self.stack, &following.source, &checkout).await
     }
