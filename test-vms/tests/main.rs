@@ -7,6 +7,7 @@ mod bench_cleanup;
 mod cgroup_v2;
 mod demo_cleanup;
 mod disk_quota;
+mod first_start;
 mod install_script;
 mod lab;
 mod login;
