@@ -27,7 +27,7 @@ use model::{
         update::{ProxyGate, Stage},
     },
     resources::Resources,
-    task::{Report, TaskSpec},
+    task::{Exit, Report, TaskSpec},
 };
 
 pub use self::mirrors::{MirrorIndex, Mirrored};
@@ -727,19 +727,27 @@ impl DesiredJob {
     }
 
     /// Whether the copy has finished although the open update replaces a server with it. For example, the new
-    /// version may only have printed its usage.
+    /// version may only have printed its usage. A version that finishes with an error counts too, unless it replaces
+    /// a program that was no server and has finished before.
     pub(crate) fn has_exited_instead_of_serving(&self, copy: &Report) -> bool {
         let Some(old) = &self.settled else { return false };
         let index = copy.key.index;
         let shows_one_shot = |run: &FinishedRun| {
             run.version >= old.version || change_of(&old.changes, run.version, run.index) != Change::Restart
         };
-        self.stays_finished(copy)
-            && copy.version == self.record.version
-            && self.update_change(index) == Some(Change::Restart)
-            && old.job.as_deref().is_ok_and(|job| is_server(job, index))
-            && self.job.as_deref().is_ok_and(|job| is_server(job, index))
-            && !self.record.finished_runs.values().any(shows_one_shot)
+        if !self.stays_finished(copy)
+            || copy.version != self.record.version
+            || self.update_change(index) != Some(Change::Restart)
+        {
+            return false;
+        }
+        let replaces_server = old.job.as_deref().is_ok_and(|job| is_server(job, index))
+            && self.job.as_deref().is_ok_and(|job| is_server(job, index));
+        let is_one_shot = self.record.finished_runs.values().any(shows_one_shot);
+        match failed_exit(copy) {
+            Some(_) => replaces_server || !is_one_shot,
+            None => replaces_server && !is_one_shot,
+        }
     }
 
     fn is_up_to_date(&self, run: &FinishedRun) -> bool {
@@ -747,6 +755,11 @@ impl DesiredJob {
             && self.change(run.version, run.index) != Change::Restart
             && run.restart_at >= self.restart_at(run.index)
     }
+}
+
+/// Returns the exit of a finished task if it is an error. Only a Compose service with `restart: "no"` finishes in that way.
+pub(crate) fn failed_exit(copy: &Report) -> Option<&Exit> {
+    copy.exit.as_ref().filter(|exit| !exit.success() && **exit != Exit::NOT_STARTED)
 }
 
 fn run_of(copy: &Report) -> FinishedRun {

@@ -526,8 +526,11 @@ fn failed_tasks(
         }
         let report = copy.report;
         if wanted.has_exited_instead_of_serving(report) {
-            let why = "exited with code 0, but it replaces a server and must keep running";
-            return Some(cause(1, why, Some(Symptom::new(SymptomKind::Crash, why))));
+            let why = match crate::intent::failed_exit(report) {
+                Some(exit) => exit.to_string(),
+                None => "exited with code 0, but it replaces a server and must keep running".to_owned(),
+            };
+            return Some(cause(1, &why, Some(Symptom::new(SymptomKind::Crash, &why))));
         }
         if let Some(next) = report.successor.as_ref().filter(|next| is_new(next.version, next.restart_at))
             && next.failures > retries

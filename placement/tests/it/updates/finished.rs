@@ -1,7 +1,7 @@
 //! Services whose tasks exit with 0.
 
 use ledger::UpdateState;
-use model::task::State;
+use model::task::{Cause, Exit, State};
 use serde_json::{Value, json};
 
 use super::{record, running, submit, update, versions};
@@ -61,4 +61,18 @@ fn a_changed_one_shot_succeeds_although_it_has_ports() {
     change(&mut world);
     exit_with_zero(&mut world);
     assert_eq!(update(&world).0, UpdateState::Done);
+}
+
+#[test]
+fn a_server_whose_new_version_finishes_with_an_error_is_rolled_back_even_if_it_has_finished_before() {
+    let mut world = running(service("1"));
+    exit_with_zero(&mut world);
+    change(&mut world);
+    for task in world.view.nodes.values_mut().flat_map(|node| node.tasks.values_mut()) {
+        task.state = State::Succeeded;
+        task.ready = false;
+        task.exit = Some(Exit { code: Some(1), signal: None, cause: Cause::Exited });
+    }
+    world.settle();
+    assert_eq!(update(&world).0, UpdateState::Back);
 }
