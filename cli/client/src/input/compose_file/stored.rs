@@ -329,7 +329,7 @@ impl<'a> Converter<'a> {
             "the stack was deployed with {FILES_VARIABLE}={}, but this command would use other files",
             printable(stored)
         );
-        let hint = "add that line to .env, or name the files with -f; `covey up --overwrite` deploys your files instead";
+        let hint = "run it beside a .env with that line, or name the files with -f; `covey up --overwrite` deploys your files instead";
         Err(Failure::conflict(message, hint))
     }
 
