@@ -4,6 +4,7 @@
 //! A mark only improves a guess, so a file system that cannot store it is no error.
 
 use std::{
+    ffi::OsString,
     fs::{self, Metadata},
     io::ErrorKind,
     os::unix::fs::MetadataExt as _,
@@ -31,7 +32,7 @@ pub fn needs_setup(volume: &Path) -> bool {
     if let Some(state) = get(volume, SETUP) {
         return state == PENDING.as_bytes();
     }
-    match is_empty(volume) {
+    match has_no_data(volume) {
         Ok(true) => {
             expect_setup(volume);
             true
@@ -43,7 +44,7 @@ pub fn needs_setup(volume: &Path) -> bool {
 
 /// Records that a program has become ready on this volume.
 pub fn finish_setup(volume: &Path) {
-    match is_empty(volume) {
+    match has_no_data(volume) {
         Ok(true) => set(volume, SETUP, NOT_NEEDED),
         _ => _ = lremovexattr(volume, SETUP),
     }
@@ -66,8 +67,10 @@ fn owner_text(meta: &Metadata) -> String {
     format!("{}:{}", meta.uid(), meta.gid())
 }
 
-fn is_empty(dir: &Path) -> std::io::Result<bool> {
-    Ok(fs::read_dir(dir)?.next().is_none())
+/// The top of a new disk has `lost+found`, and a new folder may have a `.gitkeep`.
+fn has_no_data(dir: &Path) -> std::io::Result<bool> {
+    let is_incidental = |name: OsString| name == "lost+found" || name.as_encoded_bytes().starts_with(b".");
+    Ok(fs::read_dir(dir)?.all(|entry| entry.is_ok_and(|entry| is_incidental(entry.file_name()))))
 }
 
 fn get(dir: &Path, name: &str) -> Option<Vec<u8>> {

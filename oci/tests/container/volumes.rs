@@ -185,6 +185,7 @@ fn a_volume_needs_its_setup_until_a_program_has_become_ready_on_it() {
     marks::finish_setup(&volume);
     assert!(!marks::needs_setup(&volume));
     std::fs::remove_dir(volume.join("18")).unwrap();
+    std::fs::create_dir(volume.join("lost+found")).unwrap();
     assert!(marks::needs_setup(&volume), "the user has emptied it");
     marks::finish_setup(&volume);
     assert!(!marks::needs_setup(&volume), "the program does not write to it");
