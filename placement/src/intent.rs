@@ -758,7 +758,7 @@ impl DesiredJob {
 }
 
 /// Returns the exit of a finished task if it is an error. Only a Compose service with `restart: "no"` finishes in that way.
-pub(crate) fn failed_exit(copy: &Report) -> Option<&Exit> {
+pub fn failed_exit(copy: &Report) -> Option<&Exit> {
     copy.exit.as_ref().filter(|exit| !exit.success() && **exit != Exit::NOT_STARTED)
 }
 

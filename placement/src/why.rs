@@ -38,7 +38,7 @@ use self::{cuts::unit, fixes::Question, room::holders};
 use crate::{
     feasible::Obstacles,
     forecast::{Forecast, HasTime},
-    intent::{DesiredJob, Verdict},
+    intent::{DesiredJob, Verdict, failed_exit},
     plan::{Plan, plan},
     view::{NodeStatus, NodeView, View},
 };
@@ -461,7 +461,7 @@ fn shortfall_obstacle(node: &str, copy: &Report) -> Option<Obstacle> {
 fn health_obstacle(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Option<Obstacle> {
     let checked = wanted.template(copy.key.index).is_some_and(Template::is_checked);
     let mut text = match (copy.state.with_sleep(copy.sleep), copy.healthy) {
-        _ if wanted.stays_finished(copy) => return None,
+        _ if wanted.stays_finished(copy) && failed_exit(copy).is_none() => return None,
         (State::Sleeping, _) => return None,
         (State::Running, Some(false)) => "it is running, but not healthy".to_string(),
         (State::Running, None) if checked => "it is running, but its health is not known yet".to_string(),

@@ -565,9 +565,16 @@ impl NodeCore {
         let own = self.tasks.values().filter(|task| task.record.spec.job == *job);
         let listed = self.services.get(job).into_iter().flat_map(|service| &service.reached);
         let others = listed.filter(|reached| reached.node != Some(self.config.node.id));
-        own.filter_map(|task| reached(task.record.spec.kind, task.state_now(), task.takes_connections()))
-            .chain(others.map(|r| r.condition))
-            .max()
+        own.filter_map(|task| {
+            reached(
+                task.record.spec.kind,
+                task.state_now(),
+                task.takes_connections(),
+                task.record.reason.as_deref(),
+            )
+        })
+        .chain(others.map(|r| r.condition))
+        .max()
     }
 }
 

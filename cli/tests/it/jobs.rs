@@ -3,6 +3,7 @@
 pub(crate) mod compose;
 pub(crate) mod confinement;
 pub(crate) mod failed_updates;
+mod finished_services;
 mod from_ci;
 mod gang;
 pub(crate) mod gate;

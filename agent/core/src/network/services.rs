@@ -244,10 +244,10 @@ pub fn endpoint(node: NodeId, report: &Report) -> Option<Endpoint> {
 }
 
 /// Returns the `depends_on` condition that a task has reached. The success of a batch job is read from the ledger
-/// instead, because it needs all of the job's tasks.
-pub(crate) fn reached(kind: Kind, state: State, is_ready: bool) -> Option<Condition> {
+/// instead, because it needs all of the job's tasks. A finished service has a `reason` if it has failed or was never ready.
+pub(crate) fn reached(kind: Kind, state: State, is_ready: bool, reason: Option<&str>) -> Option<Condition> {
     if state == State::Succeeded && kind != Kind::Batch {
-        return Some(Condition::Succeeded);
+        return Some(if reason.is_some() { Condition::Started } else { Condition::Succeeded });
     }
     (state == State::Running).then_some(if is_ready { Condition::Ready } else { Condition::Started })
 }

@@ -268,6 +268,12 @@ impl NodeCore {
         let failure_is_final = task.record.spec.env.get(RESTART_VARIABLE).is_some_and(|value| value == "no")
             && matches!(cause, Cause::Exited | Cause::OomLimit)
             && !task.is_on_trial();
+        let has_passed = task
+            .record
+            .check_results
+            .is_some_and(|results| results.run == number && results.ready == Some(true));
+        let is_unproven =
+            task.record.spec.container.stack.is_some() && task.record.spec.ready.is_some() && !has_passed;
         let goal = task.goal;
         let was_idle = task.is_falling_asleep();
         let run = copy.run(number);
@@ -313,7 +319,9 @@ impl NodeCore {
         match goal {
             // A stop never cancels a success that happened before the signal (PROTOCOL forget-after-commit).
             _ if batch && exit.success() => self.end_with(copy, State::Succeeded, None),
-            Goal::Run if may_finish && exit.success() => self.finish_service(copy, None),
+            Goal::Run if may_finish && exit.success() => {
+                self.finish_service(copy, is_unproven.then(|| format!("{how} before its check had passed")))
+            }
             Goal::Run if may_finish && failure_is_final => {
                 self.finish_service(copy, Some(format!("{how}, and is not restarted")))
             }
@@ -398,7 +406,8 @@ impl NodeCore {
         self.record_event(copy, "restarting", text);
     }
 
-    /// Ends a service's task whose program has finished. If the task has a successor, that one takes over.
+    /// Ends a service's task whose program has finished. If the task has a successor, that one takes over. It has a
+    /// `reason` if it has failed or was never ready, and then does not count as ready for its dependents.
     fn finish_service(&mut self, copy: CopyId, reason: Option<String>) {
         if self.yield_to_successor(copy, true) {
             return;
@@ -418,9 +427,10 @@ impl NodeCore {
             task.record.symptom = None;
         }
         task.unsaved = true;
+        let has_crashed = reason.is_some() && task.record.exit.as_ref().is_some_and(|exit| !exit.success());
         self.dirty.insert(copy.key);
         match outcome {
-            State::Succeeded => {
+            State::Succeeded if !has_crashed => {
                 self.record_event(copy, "succeeded", reason.unwrap_or_else(|| "succeeded".into()))
             }
             _ => self.record_event(copy, "failed", reason.unwrap_or_default()),

@@ -173,7 +173,9 @@ impl Active {
         let mut waiting = own().filter_map(|row| self.plan.pending.get(&row.key));
         let Some(pending) = waiting.find(|pending| !pending.is_held_back()) else {
             if own().next().is_some() && own().all(|row| row.stays_finished(wanted)) {
-                return (JobState::Finished, None);
+                let crashed = first(Condition::Failed);
+                return crashed
+                    .map_or((JobState::Finished, None), |row| (JobState::Failing, row.reason.clone()));
             }
             if let Some(row) = first(Condition::Unhealthy) {
                 return (JobState::Unhealthy, row.reason.clone());

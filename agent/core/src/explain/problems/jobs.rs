@@ -36,7 +36,7 @@ use crate::{
         needs_approval,
         status::{
             census::{Census, Counted},
-            condition::has_settled,
+            condition::{has_crashed, has_settled},
         },
     },
 };
@@ -335,7 +335,9 @@ impl<'a> Job<'a> {
         // and the next placer restarts it anyway.
         if record.is_batch() && found.problem.tasks > 1 {
             found.fix(format!("covey restart {} --failed", self.key), "starts the failed tasks again");
-        } else if record.finished.contains_key(&task.index) {
+        } else if record.finished.contains_key(&task.index)
+            || task.copy.is_some_and(|copy| has_crashed(copy.report))
+        {
             found.fix(format!("covey restart {}/{}", self.key, task.index), "starts the task again");
         }
         Some(found.broken())

@@ -199,7 +199,9 @@ pub(super) fn dependencies(wanted: &DesiredJob) -> impl Iterator<Item = JobKey> 
 /// Records a task's node for its stack and, if `counts` is set, its progress. Nodes use the progress to
 /// evaluate `depends_on` (PROTOCOL dependencies).
 fn note_task(service: &mut Service, wanted: &DesiredJob, node: NodeId, report: &Report, counts: bool) {
-    let Some(condition) = reached(report.kind, report.state, report.ready) else { return };
+    let Some(condition) = reached(report.kind, report.state, report.ready, report.reason.as_deref()) else {
+        return;
+    };
     let uses_node = wanted.template(report.key.index).is_some_and(|task| task.container.network.is_host());
     // A single task may bind to its own name, or check it before it is ready. A service address allows neither.
     let keeps_ports =

@@ -7,7 +7,7 @@ use model::{
     obstacle::{Infeasible, Obstacle},
     task::{Cause, Report, State},
 };
-use placement::plan::Pending;
+use placement::{intent::failed_exit, plan::Pending};
 
 use crate::node::BACKOFF_RESET_MS;
 
@@ -47,6 +47,7 @@ impl CopyFacts<'_> {
             State::Sleeping => Condition::Sleeping,
             State::Stopping => Condition::Stopping,
             State::Pending => Condition::Pending,
+            State::Succeeded if has_crashed(report) => Condition::Failed,
             State::Succeeded => Condition::Succeeded,
             State::Failed => Condition::Failed,
             State::Lost => Condition::Lost,
@@ -99,6 +100,11 @@ pub(crate) fn without_copy(pending: Option<&Pending>, failure: Option<&FailureRe
         Some(pending) if failure.is_some() && pending.obstacles.iter().any(passes) => Condition::Failing,
         _ => Condition::Pending,
     }
+}
+
+/// Whether a service's task has ended with an error, and is not restarted. The planner treats it as finished.
+pub(crate) fn has_crashed(report: &Report) -> bool {
+    report.is_finished_service() && failed_exit(report).is_some()
 }
 
 /// Whether the current run is ready, and has lasted for the task's `settle` time.

@@ -65,8 +65,11 @@ pub struct TaskRow {
 }
 
 impl TaskRow {
-    /// Returns the state that users see, which tells a sleeping task from a running one.
+    /// Returns the state that users see, which tells a sleeping task from a running one, and a crash from a success.
     pub fn shown_state(&self) -> State {
+        if self.state == State::Succeeded && self.condition == Condition::Failed {
+            return State::Failed;
+        }
         self.state.with_sleep(self.report.as_ref().and_then(|report| report.sleep))
     }
 

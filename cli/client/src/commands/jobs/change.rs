@@ -387,7 +387,7 @@ async fn start_one(target: &Target, session: &Session) -> Result<Value, Failure>
     for task in details.tasks.iter().filter(|task| task.stopped) {
         done = session.ask(call(task.index)).await?;
     }
-    for task in details.tasks.iter().filter(|task| has_crashed(task)) {
+    for task in details.tasks.iter().filter(|task| has_crashed(&details, task)) {
         done = session.ask(calls::Restart { job: target.job.clone(), index: Some(task.index) }).await?;
     }
     Ok(done)

@@ -6,7 +6,7 @@ use api::{
     JobName,
     documents::{
         job::{JobDetails, SettledState},
-        task::Task,
+        task::{Condition, Task},
     },
 };
 use ledger::UpdateState;
@@ -148,10 +148,8 @@ fn has_database_port(details: &JobDetails) -> bool {
 }
 
 /// Whether the task belongs to a Compose service with `restart: "no"`, and has finished with an error.
-pub(crate) fn has_crashed(task: &Task) -> bool {
-    task.state.is(State::Succeeded)
-        && task.exit.as_ref().is_some_and(|exit| exit.code != Some(0))
-        && task.reason.is_some()
+pub(crate) fn has_crashed(details: &JobDetails, task: &Task) -> bool {
+    !details.job.kind.is(Kind::Batch) && task.condition.is(Condition::Failed) && task.exit.is_some()
 }
 
 fn is_closed(task: &Task) -> bool {
@@ -195,7 +193,7 @@ impl Progress {
         let crashed_server = details
             .tasks
             .iter()
-            .find(|task| is_server && has_crashed(task) && target.is_current(task.version));
+            .find(|task| is_server && has_crashed(details, task) && target.is_current(task.version));
         let verdict = match settled.state.known() {
             _ if is_replaced => Verdict::Never(Some(format!(
                 "version {} was replaced by version {}, which somebody else has submitted",
