@@ -44,7 +44,7 @@ const COMPOSE: &str = r#"
 cat > compose.yaml <<'END'
 name: shop
 services:
-  db: { image: "hello:1", command: [/hello, --listen, ":80"], mem_limit: 64m, restart: always }
+  db: { image: "hello:1", entrypoint: [/hello, --listen, ":80"], mem_limit: 64m, restart: always }
 END
 covey up --wait --timeout 240s >/dev/null 2>&1 || give_up "the stack does not run"
 section "before the dump"; covey task shop-db/0 --json; echo
