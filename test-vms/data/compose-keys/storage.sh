@@ -8,7 +8,7 @@ is_refused() {
     ! TEXT=variable covey run storage.yaml > said 2>&1 && grep 'external volume legacy_main does not exist' said
 }
 observe '/volumes.*.external' is_refused
-TEXT=variable up --ignore volumes.external
+TEXT=variable up --ignore volumes.legacy.external
 
 observe 'shm_size' inside app 'grep "/dev/shm .*size=3072k" /proc/mounts'
 observe 'tmpfs' inside app 'grep "/short tmpfs .*size=1024k" /proc/mounts'
@@ -31,7 +31,7 @@ observe '/configs.*.environment' inside app 'grep variable /variable'
 observe '/configs.*.content' inside app 'grep written /inline'
 
 inside app 'touch /legacy/file'
-BRANCH=feature TEXT=variable up --ignore volumes.external
+BRANCH=feature TEXT=variable up --ignore volumes.legacy.external
 observe '/volumes.*.name' inside app 'test ! -e /data/file'
 observe '/volumes.*.external.name' inside app 'test ! -e /legacy/file'
 BRANCH=main TEXT=variable up

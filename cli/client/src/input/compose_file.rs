@@ -229,7 +229,7 @@ pub(crate) async fn read(
                 services::check_companions(&draft, &jobs, &facts)?;
             }
             // A copy gets its data from the original, or is meant to start empty.
-            if purpose == Purpose::Run && request.options.copy.is_none() {
+            if purpose != Purpose::Convert && request.options.copy.is_none() {
                 draft.check_external_volumes().map_err(failure)?;
             }
             if purpose == Purpose::Run {

@@ -53,12 +53,15 @@ fn an_external_volume_is_refused_until_it_exists() {
     let node = Node::start("cpu=2,memory=2GiB");
     let external = "{ external: true }";
     let said = up(&node, "100ms", external, &[]);
+    let file = node.dir.path().join("compose.yaml");
+    let preview = text(&node.covey(&["up", "--dry-run", "--file", file.to_str().unwrap()]));
+    assert!(preview.contains("the external volume data does not exist"), "{preview}");
     assert!(
         !said.starts_with("Some(0)") && said.contains("the external volume data does not exist"),
         "{said}"
     );
     assert_eq!(node.json(&["ps", "--all", "--json"])["items"].as_array().unwrap().len(), 0);
-    for options in [&["--ignore", "volumes.external"][..], &[]] {
+    for options in [&["--ignore", "volumes.data.external"][..], &[]] {
         let said = up(&node, "100ms", external, options);
         assert!(said.starts_with("Some(0)"), "{said}");
     }

@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use super::{Project, Service, devices, docker_socket, dot_dots, ignore::Ignorable, nfs};
 use crate::{
     FILL, InPlace,
-    message::{Message, Place, Result, clean_path},
+    message::{Place, Result, clean_path},
     units::{self, label, show_size},
     variables::PROJECT_NAME,
     yaml::Node,
@@ -25,8 +25,6 @@ const FILE_ENDINGS: &str =
     "cfg cnf conf config crt env html ini json key log pem properties sh sql toml txt xml yaml yml";
 /// The options of the short syntax that need no note. Docker on Linux ignores the last three too.
 const SILENT_OPTIONS: [&str; 5] = ["ro", "rw", "cached", "delegated", "consistent"];
-const EXTERNAL: Ignorable<'static> =
-    Ignorable { key: "volumes.external", risk: "the service starts with an empty volume" };
 
 /// An item of `volumes`.
 struct Mount<'a> {
@@ -234,20 +232,6 @@ pub(super) fn volume_name(text: &str) -> String {
     }
 }
 
-/// Explains how to fill an `external` volume that the stack lacks.
-fn missing_volume(data: &DataName<'_>, mount: &Mount<'_>, at: &Place, stack: &str) -> Message {
-    let folder = format!("./{}", data.volume);
-    let docker_name = shlex::try_quote(data.text).unwrap_or_default();
-    let hint = format!(
-        "mount `{folder}:{}` instead, and covey fills a new volume once from that folder. \
-         To get the files from Docker, stop their container and run \
-         `sudo cp -a \"$(docker volume inspect -f '{{{{.Mountpoint}}}}' {docker_name})\" {folder}`. \
-         To start with an empty volume, run `covey up --ignore {}`",
-        mount.target, EXTERNAL.key
-    );
-    at.says(format!("the external volume {} does not exist in the stack {stack}", data.text)).hint(hint)
-}
-
 /// Whether `driver_opts` sets nothing. Empty values result from unset variables.
 fn has_no_options(options: &Node) -> bool {
     options.keys().is_ok_and(|mut all| all.all(|(_, value)| value.as_text() == Some("")))
@@ -420,11 +404,16 @@ impl Service<'_> {
         let is_new = !project.held_volumes().any(|held| held.name == data.volume);
         let external = definition.get("external").filter(|external| external.flag().unwrap_or(true));
         if is_new && let Some(external) = external {
-            let refusal = missing_volume(&data, mount, &external.at, &project.name);
-            if project.ignored.contains(EXTERNAL.key) {
-                project.refuse_unless_ignored(EXTERNAL, refusal)?;
+            // The stack remembers what it ignores, so the key must not cover a volume that is added later.
+            let key = format!("volumes.{}.external", volume_name(name));
+            let text =
+                format!("the external volume {} does not exist in the stack {}", data.text, project.name);
+            let refusal = external.at.says(text);
+            if project.ignored.contains(&key) {
+                let risk = "the service starts with an empty volume";
+                project.refuse_unless_ignored(Ignorable { key: &key, risk }, refusal)?;
             } else {
-                self.job.missing_volumes.push(refusal);
+                self.job.missing_volumes.push(refusal.hint(self.way_to_fill(&data, definition, mount, &key)));
             }
         } else if is_new && data.is_global {
             let text =
@@ -469,6 +458,29 @@ impl Service<'_> {
             }
         }
         self.volume(mount, &data.volume, name, keys).map(drop)
+    }
+
+    /// Explains how to fill an `external` volume that the stack lacks. `key` is its name for `--ignore`.
+    fn way_to_fill(&self, data: &DataName<'_>, definition: &Node, mount: &Mount<'_>, key: &str) -> String {
+        let start_empty = format!("run `covey up --ignore {key}`");
+        // A folder would lose settings such as `copies`.
+        if definition.get("x-covey").is_some() {
+            let job = &self.job.name;
+            return format!(
+                "to create it empty, {start_empty}. To fill it, then run `covey stop {job}`, and replace its files \
+                 with `covey volume shell {job}/0` and `covey task cp`"
+            );
+        }
+        let folder = format!("./{}", data.volume);
+        let options = if mount.read_only { ":ro" } else { "" };
+        let docker_name = shlex::try_quote(data.text).unwrap_or_default();
+        format!(
+            "put its files into a folder, and mount `{folder}:{}{options}` instead. \
+             To get the files from Docker, stop their container and run \
+             `sudo cp -a \"$(docker volume inspect -f '{{{{.Mountpoint}}}}' {docker_name})\" {folder}`. \
+             To start with an empty volume, {start_empty}",
+            mount.target
+        )
     }
 
     /// Returns the name of the volume for a writable folder, which is one of `written`. The name gets a hash if an earlier

@@ -547,9 +547,13 @@ fn an_external_volume_must_exist_before_a_deployment() {
         let check = |facts: &Facts| with_volumes(volumes, facts).unwrap().check_external_volumes();
         let refusal = check(&Facts::default()).unwrap_err().remove(0);
         assert_eq!(refusal.text, "the external volume db does not exist in the stack shop");
-        assert!(refusal.hint.unwrap().starts_with("mount `./db:/"), "{volumes}");
+        assert!(refusal.hint.unwrap().contains("mount `./db:/"), "{volumes}");
         assert!(check(&deployed).is_ok(), "{volumes}");
     }
+    let mirrored =
+        with_volumes("data: { external: true, x-covey: { copies: 2 } }", &Facts::default()).unwrap();
+    let hint = mirrored.check_external_volumes().unwrap_err().remove(0).hint.unwrap();
+    assert!(hint.contains("--ignore volumes.data.external") && !hint.contains("./"), "{hint}");
 }
 
 fn held_volume(job: &str, name: &str) -> compose::HeldVolume {
