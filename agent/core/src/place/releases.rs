@@ -7,7 +7,10 @@ use ledger::{
     Command, UpdateCause, UpdateState,
     stacks::{Failure, Outcome, Release, ReleaseStep, Rollback, StackKey, dependencies},
 };
-use model::{job::quantity::format_duration, time::Now};
+use model::{
+    job::{quantity::format_duration, stack::Condition},
+    time::Now,
+};
 use placement::intent::DesiredJob;
 
 use super::{Active, PlacerAction, RolloutStatus};
@@ -76,6 +79,11 @@ impl Active {
         if waiting.is_empty() {
             return Some(ReleaseStep::Finish);
         }
+        if let Some((ended, why)) =
+            waiting.iter().find_map(|(wanted, _)| self.ended_dependency(wanted, release))
+        {
+            return fail(release, ended, why);
+        }
         let is_waiting = |name: &String| waiting.iter().any(|(other, _)| other.key.name == *name);
         let is_at_work = waiting.iter().any(|(wanted, _)| {
             wanted.record.open_update().is_some_and(|update| update.state != UpdateState::Queued)
@@ -98,6 +106,21 @@ impl Active {
     fn waits_for_failed_job(&self, wanted: &DesiredJob, release: &Release) -> bool {
         self.intent.failed_predecessor(wanted).is_some()
             && wanted.record.stored().after().any(|name| release.changed.contains(name))
+    }
+
+    /// Finds a service of the release that `wanted` waits for in vain, because it has crashed or ended before it was ready.
+    fn ended_dependency(&self, wanted: &DesiredJob, release: &Release) -> Option<(&DesiredJob, String)> {
+        let depends_on = &wanted.job.as_ref().ok()?.task.container.depends_on;
+        depends_on.iter().filter(|(name, _)| release.changed.contains(*name)).find_map(|(name, condition)| {
+            let other = &**self.intent.jobs.get(&wanted.key.sibling(name))?;
+            let rows = self.task_rows(Some(&other.key));
+            let reasons = rows.iter().filter(|row| row.is_wanted_by(other)).map(|row| {
+                let report = row.report.as_ref().filter(|_| row.stays_finished(other))?;
+                report.reason.as_ref().filter(|_| *condition > Condition::Started)
+            });
+            let why = reasons.collect::<Option<Vec<_>>>()?.pop()?;
+            Some((other, format!("{why}, but {} waits until it {condition}", wanted.key.name)))
+        })
     }
 
     /// When the release began, or when one of its updates or steps last ended.

@@ -22,13 +22,13 @@ services:
 x-covey: { task: { grace: 0s } }
 "#;
 
-/// Deploys a database that exits with `code`, and checks that its dependent keeps waiting.
+/// Deploys a database that exits with `code`, and checks that the release fails without starting its dependent.
 fn deploy(code: &str, state: &str) -> Node {
     let node = Node::start("cpu=2,memory=2GiB");
     let file = node.dir.path().join("compose.yaml");
     fs::write(&file, SHOP.replace("CODE", code)).unwrap();
-    let up = node.covey(&["up", "--file", file.to_str().unwrap()]);
-    assert!(up.status.success(), "{}", text(&up));
+    let up = text(&node.covey(&["up", "--file", file.to_str().unwrap(), "--wait", "--timeout", "90s"]));
+    assert!(!up.starts_with("Some(0)") && up.contains("but shop-web waits until it is ready"), "{up}");
     node.until("shop-db/0", |task| task["state"] == state);
     let waited = node.covey(&["wait", "shop-web", "--timeout", "2s"]);
     assert!(!waited.status.success(), "{}", text(&waited));
@@ -52,5 +52,21 @@ fn a_crash_without_a_restart_is_a_problem() {
     for words in [&["why"][..], &["why", "shop-db"]] {
         let said = text(&node.covey(words));
         assert!(said.contains("exited with code 3, and is not restarted"), "{said}");
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn up_runs_a_crashed_service_again_and_fails_if_it_crashes_again() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let file = node.dir.path().join("compose.yaml");
+    let service = r#"{ image: "file:///bin/busybox", restart: "no", expose: [80], volumes: [/d],
+        entrypoint: [/busybox, sh, -c, "echo >> /d/runs; /busybox wc -l /d/runs; exit 3"] }"#;
+    fs::write(&file, format!("{{ name: shop, services: {{ db: {service} }} }}")).unwrap();
+    for runs in ["1 /d/runs", "2 /d/runs"] {
+        let said = text(&node.covey(&["up", "--file", file.to_str().unwrap(), "--wait", "--timeout", "90s"]));
+        assert!(!said.starts_with("Some(0)") && said.contains("exited with code 3"), "{said}");
+        let log = text(&node.covey(&["logs", "shop-db"]));
+        assert!(log.contains(runs), "{log}");
     }
 }

@@ -17,7 +17,7 @@ services:
   web:
     image: checked:1
     healthcheck: { disable: true }
-    depends_on: { seed: { condition: service_healthy } }
+    depends_on: { seed: { condition: service_started } }
 volumes: { rows: {} }
 "#;
 

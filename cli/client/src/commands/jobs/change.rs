@@ -297,7 +297,8 @@ async fn rerun(target: &Target, session: &Session) -> Result<Value, Failure> {
 
 pub(crate) async fn start(args: Start, session: &Session) -> Result<(), Failure> {
     let mut resolved = resolve(&args.targets, session).await?;
-    if project::names_only_services(&args.targets) {
+    let names_services = project::names_only_services(&args.targets);
+    if names_services {
         let mut targets = args.targets.clone();
         targets.names.extend(stopped_dependencies(&resolved, session).await?);
         resolved = resolve(&targets, session).await?;
@@ -334,7 +335,7 @@ pub(crate) async fn start(args: Start, session: &Session) -> Result<(), Failure>
         }
     }
     for target in others {
-        let response = start_one(target, session).await;
+        let response = start_one(target, names_services, session).await;
         outcomes.add(target, response, |done: &Changed| describe(target, done))?;
     }
     outcomes.finish(Goal::Ready, args.wait).await
@@ -372,8 +373,8 @@ fn is_stopped_job(item: &Item) -> bool {
 }
 
 /// Starts a job or a task. For a job that is not stopped, starts the tasks that were stopped by their index, and
-/// those that were not restarted after a failure.
-async fn start_one(target: &Target, session: &Session) -> Result<Value, Failure> {
+/// those that were not restarted after a failure. If the user has named the service, finished tasks start too.
+async fn start_one(target: &Target, is_named_service: bool, session: &Session) -> Result<Value, Failure> {
     let call = |index| calls::Start { job: target.job.clone(), index };
     if let Some(index) = target.index {
         return session.ask(call(index)).await;
@@ -387,7 +388,8 @@ async fn start_one(target: &Target, session: &Session) -> Result<Value, Failure>
     for task in details.tasks.iter().filter(|task| task.stopped) {
         done = session.ask(call(task.index)).await?;
     }
-    for task in details.tasks.iter().filter(|task| has_crashed(&details, task)) {
+    let reruns_finished = is_named_service && details.job.state.is(JobState::Finished);
+    for task in details.tasks.iter().filter(|task| reruns_finished || has_crashed(&details, task)) {
         done = session.ask(calls::Restart { job: target.job.clone(), index: Some(task.index) }).await?;
     }
     Ok(done)

@@ -5,11 +5,11 @@ pub(crate) mod default_file;
 use std::{path::Path, time::Instant};
 
 use api::{
-    JobName, ReadVersion,
+    JobName,
     calls::{self, RunJob},
     documents::{
         change::{ReleaseName, Submitted, SubmittedAll},
-        job::JobState,
+        job::{JobDetails, JobState},
     },
 };
 use jobtext::blame;
@@ -104,10 +104,16 @@ pub(super) async fn send(
     described.iter().for_each(|it| note_paths_without_backup(&it.file.job));
     let mut targets = Vec::new();
     let mut jobs = Vec::new();
+    let mut crashed = Vec::new();
     for Described { file, origin, .. } in described {
         let name = JobName { owner: args.owner.clone(), name: file.job.name.clone() };
         // Compare and set: the change fails if somebody else changes the job after this read.
-        let read = if args.create { None } else { read_version(&name, session).await? };
+        let current = if args.create { None } else { read_current(&name, session).await? };
+        let tasks =
+            current.iter().flat_map(|job| job.tasks.iter().filter(|task| wait::has_crashed(job, task)));
+        crashed.push(Vec::from_iter(tasks.map(|task| task.index)));
+        // Without a version to compare against, the agent refuses to change an existing job.
+        let read = current.and_then(|job| job.read);
         jobs.push(RunJob { document: file.document.into(), read, origin });
         targets.push((file.job, name));
     }
@@ -131,6 +137,13 @@ pub(super) async fn send(
     let lines = targets.iter().zip(&submitted).map(|((_, job), done)| report(&job.name, done));
     let text = lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune, is_release);
     session.out.print_unless_json(&text)?;
+    // As in Docker, `up` starts a crashed service again. A new version replaces its tasks anyway.
+    for (((_, job), done), indexes) in targets.iter().zip(&submitted).zip(crashed) {
+        for index in indexes.into_iter().filter(|_| is_release && done.was == Some(done.version)) {
+            session.ask(calls::Restart { job: job.clone(), index: Some(index) }).await?;
+            session.out.print_unless_json(&format!("{job}/{index} has failed, and starts again"))?;
+        }
+    }
     let targets = targets.into_iter().zip(&submitted);
     let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version)).collect();
     Ok(Accepted { response: done, release, targets, places })
@@ -214,12 +227,10 @@ fn note_paths_without_backup(job: &Job) {
     }
 }
 
-/// Returns the job's current version, or `None` if the job does not exist or is stopped and must therefore be
-/// created.
-async fn read_version(job: &JobName, session: &Session) -> Result<Option<ReadVersion>, Failure> {
+/// Returns the job, or `None` if it does not exist or is stopped and must therefore be created.
+async fn read_current(job: &JobName, session: &Session) -> Result<Option<JobDetails>, Failure> {
     match session.read(calls::ShowJob { job: job.clone() }).await {
-        // Without a version to compare against, the agent refuses to change an existing job.
-        Ok(there) => Ok(there.read.filter(|_| !there.job.state.is(JobState::Stopped))),
+        Ok(there) => Ok(Some(there).filter(|there| !there.job.state.is(JobState::Stopped))),
         Err(why) if why.is_not_found() => Ok(None),
         Err(why) => Err(why),
     }

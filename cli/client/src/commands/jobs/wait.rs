@@ -154,11 +154,10 @@ async fn follow(
     }
 }
 
-/// Prints what the nodes have to say about settled tasks, such as that an image has files which they cannot use.
+/// Prints what the nodes have to say about running tasks, such as that an image has files which they cannot use.
 fn print_remarks(name: &JobName, details: &JobDetails) {
-    let settled =
-        details.tasks.iter().filter(|task| task.state.is(State::Running) || has_crashed(details, task));
-    let remarks: BTreeSet<&str> = settled.filter_map(|task| task.reason.as_deref()).collect();
+    let running = details.tasks.iter().filter(|task| task.state.is(State::Running));
+    let remarks: BTreeSet<&str> = running.filter_map(|task| task.reason.as_deref()).collect();
     for remark in remarks.into_iter().filter(|remark| !remark.is_empty()) {
         say!("warning: {name}: {}", printable(remark));
     }

@@ -189,11 +189,8 @@ impl Progress {
             details.update.as_ref().filter(|update| update.state.known().is_some_and(|it| it.is_open()));
         // covey follows a change of the proxy with a version that has the derived variables.
         let is_replaced = job.version > target.version && target.job.name != PROXY_JOB;
-        let is_server = target.any_checked(details) || !job.published.is_empty();
-        let crashed_server = details
-            .tasks
-            .iter()
-            .find(|task| is_server && has_crashed(details, task) && target.is_current(task.version));
+        let crashed =
+            details.tasks.iter().find(|task| has_crashed(details, task) && target.is_current(task.version));
         let verdict = match settled.state.known() {
             _ if is_replaced => Verdict::Never(Some(format!(
                 "version {} was replaced by version {}, which somebody else has submitted",
@@ -203,7 +200,7 @@ impl Progress {
                 Verdict::Settled(printable(job.reason.as_deref().unwrap_or_default()).into_owned())
             }
             _ if let Some(update) = gone => Verdict::Never(Some(printable(&update.text).into_owned())),
-            Some(SettledState::Yes) if let Some(task) = crashed_server => Verdict::Never(Some(format!(
+            Some(SettledState::Yes) if let Some(task) = crashed => Verdict::Never(Some(format!(
                 "{}; `covey restart {}` runs it again",
                 printable(task.reason.as_deref().unwrap_or_default()),
                 target.job
