@@ -47,11 +47,13 @@ fn a_memory_hog_is_killed_for_its_limit_and_the_record_says_so() {
     assert_shell_ran_out_of_memory(&end);
 }
 
-#[testing::needs(root, tools, cgroup_v1)]
+#[testing::needs(root, tools)]
 #[test]
-fn on_cgroup_v1_an_exit_for_another_reason_is_not_blamed_on_an_earlier_oom_kill() {
+fn a_process_can_run_out_of_memory_alone_and_a_later_exit_is_not_blamed_on_that() {
     let world = World::new();
-    let (end, said) = world.run("survivor", "probe memory 1000; probe memory 8; exit 0").finish();
+    let mut run = world.run("survivor", "probe memory 1000; probe memory 8; exit 0");
+    run.config.limits.oom_kills_one = true;
+    let (end, said) = run.finish();
     assert_eq!((end.code, end.oom), (Some(0), false));
     assert!(said.contains("held 8\n"), "{said}");
 }
