@@ -38,7 +38,7 @@ fn the_keys_apply_to_the_task_and_to_commands_in_it() {
     let wanted = [
         "CapPrm: 0000000000000000",
         "CapBnd: 0000000000000000",
-        "Groups: 77",
+        "Groups: 0 77",
         "open files 500 600",
         "core file size 0 0",
         "corp.example",

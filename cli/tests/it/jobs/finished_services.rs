@@ -28,6 +28,7 @@ fn deploy(code: &str, state: &str) -> Node {
     let file = node.dir.path().join("compose.yaml");
     fs::write(&file, SHOP.replace("CODE", code)).unwrap();
     let up = text(&node.covey(&["up", "--file", file.to_str().unwrap(), "--wait", "--timeout", "90s"]));
+    let up = up.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(!up.starts_with("Some(0)") && up.contains("but shop-web waits until it is ready"), "{up}");
     node.until("shop-db/0", |task| task["state"] == state);
     let waited = node.covey(&["wait", "shop-web", "--timeout", "2s"]);
