@@ -252,7 +252,7 @@ async fn a_node_that_comes_to_lead_decides_itself() {
 
 #[tokio::test]
 async fn without_a_placer_it_is_said_what_to_do() {
-    let (mut scene, [mut a]) = Scene::new([Does::Refuses(ErrorCode::NoQuorum)]).await;
+    let (mut scene, [mut a]) = Scene::new([Does::Answers(done())]).await;
     let forwarded = stop();
     let insist = |scene: &Scene| {
         let cell = scene.cell.clone();
@@ -268,7 +268,11 @@ async fn without_a_placer_it_is_said_what_to_do() {
     assert!(!refusal.message.contains("may still take effect"), "{refusal}");
     assert!(refusal.hint.unwrap().contains("repeat the command"));
 
+    // On a busy machine, the handshake alone can take longer than the request waits.
     scene.acts(a.id);
+    scene.insist().await.unwrap().unwrap();
+    a.asked().await;
+    a.now(Does::Refuses(ErrorCode::NoQuorum));
     let refusal = insist(&scene).await;
     a.asked().await;
     assert!(refusal.message.contains(&a.id.to_string()), "{refusal}");
