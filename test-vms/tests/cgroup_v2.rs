@@ -53,8 +53,8 @@ dump=$!
 address=$(covey task shop-db/0 --json | sed -n 's/.*"address": *"\([0-9.]*\).*/\1/p' | head -1)
 until wget -qO- "http://$address:81/healthz" >/dev/null 2>&1; do kill -0 $dump || give_up "no dump"; sleep 1; done
 wget -qO- "http://$address:81/alloc?mib=256" 2>/dev/null
-wait $dump
-section "dump ended"; echo $?
+wait $dump; code=$?
+section "dump ended"; echo $code
 section "database answers"; wget -qO- "http://$address/healthz"; echo
 section "after the dump"; covey task shop-db/0 --json; echo
 exit 0
@@ -122,8 +122,8 @@ done
 section processes; ps | grep -c '[/]hello'
 section mounts; grep -c overlay /proc/mounts
 kill $agent
-wait $agent
-section "agent ended"; echo $?
+wait $agent; code=$?
+section "agent ended"; echo $code
 section "cgroups left"; find $slice/covey.service -mindepth 1 -type d | wc -l
 # As systemd starts the unit again.
 section "next start"; (echo 0 > $slice/covey.service/cgroup.procs); echo $?
