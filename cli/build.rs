@@ -16,7 +16,10 @@ const ARCHIVES: [(&str, &[&str]); 8] = [
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
-    if var("CARGO_CFG_TARGET_ARCH")? == "x86_64" {
+    // With another relocation model, the waiter calls its own functions through a table that only the C library fills in. It then
+    // starts from `main`, as on other architectures.
+    let has_direct_calls = var("CARGO_ENCODED_RUSTFLAGS")?.contains("relocation-model=pie");
+    if var("CARGO_CFG_TARGET_ARCH")? == "x86_64" && has_direct_calls {
         link("-Wl,-e,covey_entry");
     }
     // Relocations in the short format: 2 MB less to read at each start. Only glibc 2.36 and later applies them.

@@ -6,8 +6,8 @@
 //! matters. On x86-64, a waiter therefore runs before the C library is initialised and before the program's
 //! relocations are applied, which alone would dirty most of a megabyte per process. The linker makes
 //! `covey_entry` (in the `processor` module) the program's entry point. It runs the waiter if it sees the
-//! waiter's arguments, and jumps to the usual `_start` otherwise. On other architectures, `main` calls
-//! [`run_if_waiter`].
+//! waiter's arguments, and jumps to the usual `_start` otherwise. On other architectures, and in a build without
+//! the flags of `.cargo/config.toml`, `main` calls [`run_if_waiter`].
 //!
 //! This crate must therefore not rely on the C library:
 //!
