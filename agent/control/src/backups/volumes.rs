@@ -59,12 +59,11 @@ pub(super) async fn home(backups: &Backups, given: Option<NodeId>, job: &JobKey)
         return Ok(node);
     }
     let placer = backups.cell.placer().ok_or_else(no_placer)?;
-    let message = match ask(backups, placer, BackupRequest::Home { job: job.clone() }).await {
-        Ok(BackupResponse::Home(Some(node))) => return Ok(node),
-        Ok(_) => format!("{job} may not run on any live node that can take its volumes"),
-        // A placer of version 2.0 does not know the request.
-        Err(_) => return Ok(backups.cell.me()),
-    };
+    let response = ask(backups, placer, BackupRequest::Home { job: job.clone() }).await?;
+    if let BackupResponse::Home(Some(node)) = response {
+        return Ok(node);
+    }
+    let message = format!("{job} may not run on any live node that can take its volumes");
     Err(Refusal::conflict(
         message,
         "change the job's `require` or `tolerate`, or choose a node with --on NODE",
