@@ -70,7 +70,6 @@ fn the_settings_of_compose_choose_the_files() {
 fn empty_cell() -> FakeAgent {
     FakeAgent::new(|_, call| match call.metadata().name {
         "RunAll" | "DiffJobs" => vec![refuse(ErrorCode::Denied, "submitted", None)],
-        "ShowSource" => vec![item(json!({"has_releases": true})), end()],
         _ => vec![item(json!({"items": []})), end()],
     })
 }

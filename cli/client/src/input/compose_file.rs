@@ -115,8 +115,8 @@ pub(crate) struct Converted {
     /// The images of the services with `build`.
     pub(crate) builds: BTreeSet<String>,
     pub(crate) places: Places,
-    /// The source and the variables, or `None` if the cell records no releases.
-    pub(crate) release: Option<ReleaseInputs>,
+    /// The source and the variables.
+    pub(crate) release: ReleaseInputs,
     /// How these differ from what the cell has, as the lines of a patch.
     pub(crate) patch: Vec<String>,
     /// Whether the user has chosen to keep the changes that were made outside of their files.
@@ -198,7 +198,7 @@ pub(crate) async fn read(
     // image.
     let mut converter = Converter::new(input, &disk, request, purpose, session).await?;
     if request.options.force_recreate {
-        converter.recreate(&request.options.recreate_only)?;
+        converter.recreate(&request.options.recreate_only);
     }
     // The option also helps if the conversion fails because it cannot read a folder.
     let offered = converter.convert(&facts);
@@ -264,9 +264,7 @@ pub(crate) async fn read(
     services::drop_idle_dependencies(&mut last.stack, &left_out, &jobs);
     check(&last.stack, |_| true).map_err(Failure::Configuration)?;
     let Finished { files, mut release, patch } = converter.finish(&last, request, &facts)?;
-    if let Some(release) = &mut release {
-        release.edits.extend(converter.edits_of(&left_out));
-    }
+    release.edits.extend(converter.edits_of(&left_out));
     let stack = last.stack;
     let new = stack.jobs.iter().filter(|job| jobs.iter().all(|known| known.name != job.name));
     let mut notes: Vec<&Message> = stack.notes.iter().chain(new.flat_map(|job| &job.remarks)).collect();

@@ -62,12 +62,7 @@ pub(crate) async fn add_user(
     let role = if is_admin { Role::Admin } else { Role::User };
     let node = login_address(session).await?;
     let add = |link_hash| calls::AddUser { name: name.clone(), admin: is_admin, read_only, link_hash };
-    let link = match create_link(add, session).await {
-        Ok(link) => Some(link),
-        // Until its upgrade is finished, a cell has no links. The first login then creates the user.
-        Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::Unsupported && !read_only => None,
-        Err(failure) => return Err(failure),
-    };
+    let link = create_link(add, session).await?;
     let call = |hash| calls::CreateToken { hash, role, name: Some(name), uses: 1, ttl_ms: LINK_TTL_MS };
     let (token, made) = create(call, session).await?;
     warn_of_team(&made);
@@ -75,11 +70,11 @@ pub(crate) async fn add_user(
     if session.out.is_json() {
         let mut document = json!(NewToken::new(token, made));
         document["login"] = json!(login);
-        document["code"] = json!(link.as_ref().map(|link| &link.code));
-        document["link"] = json!(link.and_then(|link| link.link));
+        document["code"] = json!(link.code);
+        document["link"] = json!(link.link);
         return session.out.print_json(&document);
     }
-    let url = link.and_then(|link| link.link);
+    let url = link.link;
     if stderr().is_terminal() {
         if url.is_some() {
             say!(

@@ -45,10 +45,6 @@ pub(super) async fn up(mut args: Run, options: &CopyOptions, session: &Session) 
     let named_owner = options.data_from.as_ref().and_then(|from| from.owner.clone());
     args.owner = args.owner.or(named_owner).or_else(remembered_owner);
     let stack = JobName { owner: args.owner.clone(), name: outline(&args.sources, &args.compose)?.stack };
-    if !session.read(calls::ShowSource { stack: stack.clone(), release: None }).await?.has_releases {
-        let message = "copies need a cell whose upgrade to covey 2.1 is finished";
-        return Err(Failure::new(ErrorCode::Unsupported, message, Some("run `covey cell upgrade --finish`")));
-    }
     session.out.hold_json();
     let (key, report) = match &options.data_from {
         Some(from) => ("copy", Box::pin(start_copy(args, stack, from, options, session)).await?),

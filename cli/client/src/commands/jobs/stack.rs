@@ -1,6 +1,6 @@
 //! What `covey run` does before it submits a Compose file.
 
-use std::{collections::BTreeMap, mem::take};
+use std::{collections::BTreeSet, mem::take};
 
 use api::{
     JobName, Secret,
@@ -10,10 +10,9 @@ use compose::Predecessor;
 use serde_json::{Value, json};
 
 use super::once::service::check_no_one_off_copy;
-use super::update;
 use crate::{
     args::{Run, jobs::select::WithVolumes},
-    commands::{access::secrets, volumes::removal::Removal},
+    commands::volumes::removal::Removal,
     failure::Failure,
     input::{
         compose_file::{self, Converted, Places, Purpose, Request},
@@ -30,7 +29,7 @@ pub(crate) struct Prepared {
     pub(crate) places: Places,
     /// The jobs of the stack that `covey up SERVICE` leaves as they are.
     pub(crate) left_out: Vec<String>,
-    /// Set for Compose files, if the cell records releases.
+    /// Set for Compose files.
     pub(crate) release: Option<Box<ReleaseInputs>>,
     /// The changes of the stack's source, as the lines of a patch.
     pub(crate) patch: Vec<String>,
@@ -59,47 +58,21 @@ pub(crate) async fn prepare(
     for file in &converted.files {
         check_no_one_off_copy(&file.job, &converted.running, args, session).await?;
     }
-    let mut release = converted.release.take().map(Box::new);
-    replace_predecessors(&converted, release.as_deref_mut(), args, session).await?;
-    let secrets = take(&mut converted.secrets);
+    let replaced = replace_predecessors(&converted, args, session).await?;
+    let secrets = take(&mut converted.secrets).into_iter();
+    let release = ReleaseInputs {
+        secrets: secrets.map(|(name, value)| (name, Secret::encode(&value))).collect(),
+        message: args.message.clone(),
+        prune: args.prune,
+        replaced,
+        ..take(&mut converted.release)
+    };
     let places = take(&mut converted.places);
     let left_out = take(&mut converted.left_out);
     let patch = take(&mut converted.patch);
     let keeps_changes = converted.keeps_changes;
     let jobs = configuration::of_stack(converted);
-    match &mut release {
-        Some(release) => {
-            release.secrets =
-                secrets.into_iter().map(|(name, value)| (name, Secret::encode(&value))).collect();
-            release.message.clone_from(&args.message);
-            release.prune = args.prune;
-        }
-        None => {
-            say!("note: the cell stores no release, source or variables until `covey cell upgrade --finish`");
-            set_secrets(secrets, &jobs, args, session).await.map_err(|why| places.add_to(why))?;
-        }
-    }
-    Ok(Prepared { jobs, places, left_out, release, patch, keeps_changes })
-}
-
-/// Sets a stack's secrets one by one, in a cell that records no releases yet.
-async fn set_secrets(
-    values: BTreeMap<String, Vec<u8>>,
-    jobs: &[Described],
-    args: &Run,
-    session: &Session,
-) -> Result<(), Failure> {
-    if !values.is_empty() {
-        // Do a dry run first, so that no secret is changed for jobs that will be rejected.
-        update::changes(jobs, args.owner.clone(), session).await?;
-    }
-    for (name, value) in values {
-        let shown = printable(&name).to_string();
-        if secrets::set(session, JobName { owner: args.owner.clone(), name }, &value, true).await?.changed {
-            say!("the secret {shown} has a new value");
-        }
-    }
-    Ok(())
+    Ok(Prepared { jobs, places, left_out, release: Some(Box::new(release)), patch, keeps_changes })
 }
 
 /// Checks the key `cell` before anything is changed. The cell itself sees the jobs only after that.
@@ -114,36 +87,30 @@ pub(crate) async fn check_cell(documents: &[Value], session: &Session) -> Result
     Ok(())
 }
 
-/// Stops the jobs whose data a renamed service takes over. They must stop first, because they may also hold
-/// its ports. If the cell records releases, the release does that.
+/// Returns the running jobs whose data a renamed service takes over. The release stops them first, because they may also hold
+/// its ports.
 async fn replace_predecessors(
     converted: &Converted,
-    mut release: Option<&mut ReleaseInputs>,
     args: &Run,
     session: &Session,
-) -> Result<(), Failure> {
+) -> Result<BTreeSet<String>, Failure> {
+    let mut replaced = BTreeSet::new();
     for Predecessor { job: name, successor, has_only_paths } in &converted.predecessors {
-        let job = JobName { owner: args.owner.clone(), name: name.clone() };
         if converted.running.contains(name) {
             if !args.prune {
                 let message = format!("{name} still runs, and has the data that {successor} would take over");
                 let hint = format!("add --prune, which stops {name}; its data is kept");
                 return Err(Failure::conflict(message, &hint));
             }
-            if let Some(release) = release.as_deref_mut() {
-                release.replaced.insert(name.clone());
-                continue;
-            }
-            session.ask(calls::Stop { job: job.clone(), index: None, prune: true }).await?;
-            say!("stopped {}", printable(name));
-        }
-        if *has_only_paths {
+            replaced.insert(name.clone());
+        } else if *has_only_paths {
+            let job = JobName { owner: args.owner.clone(), name: name.clone() };
             session
                 .ask(calls::RenameVolumes { job, index: 0, to_job: successor.clone(), to_index: 0 })
                 .await?;
         }
     }
-    Ok(())
+    Ok(replaced)
 }
 
 /// Deletes the secrets that a stack's file has set. This comes before the removal of its jobs, so that the command can be

@@ -141,11 +141,6 @@ async fn destinations(
     into: &Target,
     session: &Session,
 ) -> Result<Vec<TaskName>, Failure> {
-    // An agent of 2.0.0 would ignore the source, and restore the target's own backup.
-    if !session.read(calls::ShowSource { stack: into.job.clone(), release: None }).await?.has_releases {
-        let message = "--into needs a cell whose upgrade to covey 2.1 is finished";
-        return Err(Failure::new(ErrorCode::Unsupported, message, Some("run `covey cell upgrade --finish`")));
-    }
     let inventory = Inventory::load(into, session).await?;
     // The data may arrive before the job that will use it.
     let scope = match inventory.scope(into) {

@@ -16,7 +16,6 @@ use api::{
 use compose::{InPlace, Stack};
 use jobtext::source::place_in;
 use ledger::stacks::NodeFolder;
-use model::error::ErrorCode;
 
 use super::within;
 use crate::{
@@ -55,11 +54,6 @@ impl Site {
         let folder = match &here {
             _ if options.no_in_place => None,
             _ if !options.in_place => remembered.clone(),
-            _ if !source.has_releases => {
-                let message = "--in-place needs a running cell whose upgrade to covey 2.1 is finished";
-                let hint = "`covey cell upgrade --finish` finishes an upgrade";
-                return Err(Failure::new(ErrorCode::Unsupported, message, Some(hint)));
-            }
             Some(node) => {
                 let path = main.canonicalize().map_err(Failure::system("find the Compose file's folder"))?;
                 Some(NodeFolder { node: node.clone(), path: path.to_string_lossy().into_owned() })

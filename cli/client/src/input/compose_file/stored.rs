@@ -76,8 +76,7 @@ pub(super) struct Conversion {
 /// The jobs to submit, and what belongs to them.
 pub(super) struct Finished {
     pub(super) files: Vec<JobFile>,
-    /// `None` if the cell records no releases.
-    pub(super) release: Option<ReleaseInputs>,
+    pub(super) release: ReleaseInputs,
     /// The changes of the Compose files and the variables, as the lines of a patch.
     pub(super) patch: Vec<String>,
 }
@@ -139,8 +138,6 @@ impl<'a> Converter<'a> {
         };
         let (mut source, mut stored) = match read_stored(&stack, session).await {
             Ok(found) => found,
-            // covey 2.0.0 does not know these calls.
-            Err(Failure::Refused(why)) if why.code == ErrorCode::Invalid => Default::default(),
             Err(why) if purpose == Purpose::Run => return Err(why),
             Err(Failure::Refused(why)) => {
                 say!("note: the stack's stored variables are not used: {}", printable(&why.message));
@@ -196,18 +193,12 @@ impl<'a> Converter<'a> {
 
     /// Gives these services, or all if there are none, a new version. The source records that, so that the next
     /// conversion arrives at the same version.
-    pub(super) fn recreate(&mut self, services: &[String]) -> Result<(), Failure> {
-        if !self.source.has_releases {
-            let message = "--force-recreate needs a cell that records releases";
-            let hint = "an admin can run `covey cell upgrade --finish`; until then, use `covey down` first";
-            return Err(Failure::new(ErrorCode::Unsupported, message, Some(hint)));
-        }
+    pub(super) fn recreate(&mut self, services: &[String]) {
         let release = self.source.read + 1;
         if services.is_empty() {
             self.input.recreated = [(ALL_SERVICES.to_owned(), release)].into();
         }
         self.input.recreated.extend(services.iter().map(|service| (service.clone(), release)));
-        Ok(())
     }
 
     pub(super) fn convert(&self, facts: &Facts) -> Result<Conversion, Failure> {
@@ -384,7 +375,7 @@ impl<'a> Converter<'a> {
             patch = output::sources::file_changes(&self.source.files, &source.source_files());
             patch.extend(output::sources::variable_changes(&self.stored, &variables));
         }
-        let release = self.source.has_releases.then(|| ReleaseInputs {
+        let release = ReleaseInputs {
             stack: stack.name.clone(),
             read: Some(self.source.read),
             commit: request.options.commit.clone().or_else(|| commit_of(&self.folders.main)),
@@ -397,7 +388,7 @@ impl<'a> Converter<'a> {
             variables,
             edits,
             ..ReleaseInputs::default()
-        });
+        };
         Ok(Finished { files: files.collect::<Result<_, _>>()?, release, patch })
     }
 }

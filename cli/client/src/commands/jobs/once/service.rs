@@ -155,10 +155,6 @@ fn check_options(args: &Run, session: &Session) -> Result<(), Failure> {
 }
 
 fn check_stack(converted: &Converted) -> Result<(), Failure> {
-    if converted.release.is_none() {
-        let message = "the cell cannot run one-off tasks until its upgrade is finished";
-        return Err(Failure::conflict(message, "run `covey cell upgrade --finish`"));
-    }
     let Some(renamed) = converted.predecessors.first() else { return Ok(()) };
     let message = format!("{} has not yet taken over the data of {}", renamed.successor, renamed.job);
     Err(Failure::conflict(message, "deploy the file first: covey up --prune"))
