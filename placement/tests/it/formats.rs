@@ -334,6 +334,13 @@ fn commands_about_the_current_count() {
 }
 
 #[test]
+fn a_drain_with_a_deadline_is_read_as_earlier_releases_have_written_it() {
+    let stored = json!({"drain_within": {"node": "00000000000000a1", "within_ms": 5}});
+    let drain = Command::Drain { node: NodeId(0xA1), on: true, leaves: false, within_ms: Some(5) };
+    assert_eq!(serde_json::from_value::<Command>(stored).unwrap(), drain);
+}
+
+#[test]
 fn commands_about_the_cell() {
     let labels = BTreeMap::from([("rack".to_string(), Some("r1".to_string())), ("disk".to_string(), None)]);
     let node = NodeId(0xA1);
@@ -350,7 +357,7 @@ fn commands_about_the_cell() {
         ),
         (
             Command::Drain { node, on: true, leaves: false, within_ms: Some(5) },
-            json!({"drain_within": {"node": "00000000000000a1", "within_ms": 5}}),
+            json!({"drain": {"node": "00000000000000a1", "on": true, "within_ms": 5}}),
         ),
         (
             Command::Label { node, labels },
