@@ -137,10 +137,9 @@ fn bands(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
         // Skip tasks in an alloc, whose usage is already included in the alloc's.
         let usage = of(band).filter(|task| task.alloc.is_none()).map(|task| &task.usage).sum();
         let held = own.allocations.bands.get(&band).cloned().unwrap_or_default();
-        (labels(band), [usage, held.reservation, held.request.clone(), held.request])
+        (labels(band), [usage, held.reservation, held.request])
     });
-    // Dashboards for covey 1.0 read the requests as `limit`.
-    for (at, what) in ["usage", "reservation", "request", "limit"].into_iter().enumerate() {
+    for (at, what) in ["usage", "reservation", "request"].into_iter().enumerate() {
         let items: Vec<_> = sums.iter().map(|(labels, all)| (labels.clone(), &all[at])).collect();
         page.add_resources("band", what, "The sum over the tasks of the band.", &items);
     }
