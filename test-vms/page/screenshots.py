@@ -28,7 +28,7 @@ def main(directory, name):
             for device, size in SIZES.items():
                 page.set_viewport_size(size)
                 page.screenshot(path=f"{directory}/{device}-{file_name(view)}.png", full_page=True)
-        lab.covey("volume", "store", "rm")
+        lab.covey("volume", "store", "--forget")
 
 
 main(*sys.argv[1:])

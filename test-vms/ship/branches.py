@@ -173,7 +173,7 @@ def follow_over_http(world, options):
     output = world.covey(f"stack follow {repository.http_url} --domain shop.test {options} --wait --every 1s")
     if "--previews" in options:
         says(output, "volumes are deleted with its branch")
-    lacks(output + world.covey("stack show shop --json") + world.covey("job show shop-covey-follow --json"), servers.GIT_LOGIN.split(":")[1])
+    lacks(output + world.covey("stack show shop --json") + world.covey("show job:shop-covey-follow --json"), servers.GIT_LOGIN.split(":")[1])
     world.serves("https://shop.test/", "Welcome to the shop")
     return repository, stop_server
 
@@ -227,7 +227,7 @@ def previews(world):
     says(world.refused("rm --force shop-covey-follow"), "covey stack unfollow shop")
 
     # Only the idle time is the branch's wish. It would otherwise be ten minutes.
-    says(world.covey(f"job show {stack}-web --json"), r'"min": ?0\b')
+    says(world.covey(f"show job:{stack}-web --json"), r'"min": ?0\b')
     compose = compose.replace("x-covey:\n", "x-covey:\n      count: { min: 0, max: 1, idle: 10s }\n")
     repository.ends_as("released", repository.push("Sleep sooner", {"compose.yaml": compose}), stack)
     world.until(lambda: "sleeping" in world.covey(f"ps {stack}-web"), "the preview to sleep")

@@ -133,7 +133,7 @@ def dockerfile_features(world):
     same(inside("cat /out/token-hash")[0], hashlib.sha256(token.encode()).hexdigest())
     same(inside("ls /context"), ["Dockerfile", "compose.yaml", "kept.log", "old", "source"])
     same(inside(f"find / -xdev -type f | xargs grep -l {token}; true"), [])
-    lacks(world.covey("image ls --json") + world.covey("job show shop-app --json"), token)
+    lacks(world.covey("image ls --json") + world.covey("show job:shop-app --json"), token)
 
     world.write("shop", {"source": "2", "old": None})
     world.covey("up --wait", "shop")

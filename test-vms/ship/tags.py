@@ -31,7 +31,7 @@ def deploy(world):
     world.on_failure("stack show shop", "stack history shop")
     stop_registry = world.start_registry()
     world.write(".", {"password": "correct horse"})
-    world.cell.sh("mkdir store && covey volume store set $PWD/store --password-file password")
+    world.cell.sh("mkdir store && covey volume store $PWD/store --password-file password")
     move(world, "web", "one")
     move(world, "db", "one")
     world.write("shop", {"compose.yaml": COMPOSE})

@@ -43,7 +43,7 @@ fn node_with_password() -> (Node, String) {
 }
 
 fn set_directory(node: &Node, store: &Path, password: &str) {
-    ok(node, &format!("volume store set {} --password-file {password}", store.display()));
+    ok(node, &format!("volume store {} --password-file {password}", store.display()));
 }
 
 fn ok(node: &Node, words: &str) -> String {
@@ -224,7 +224,7 @@ fn a_running_task_is_backed_up_to_s3_and_restored_and_restic_reads_the_backup() 
     node.run_job(&format!("name = 'db'\nbackup = {{ keep = 2 }}\n{dump}{COUNTER}"));
     refused(&node, "volume backup db/0", "the cell has no store");
     let set = |url: &str| {
-        let args = ["volume", "store", "set", url, "--password-file", &password];
+        let args = ["volume", "store", url, "--password-file", &password];
         text(&command(node.dir.path(), &args).envs(KEYS).output().unwrap())
     };
     assert!(set(&format!("{}x", moto.1)).contains("NoSuchBucket"));
@@ -604,7 +604,7 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     refused(&new, &format!("snapshot restore {file} --yes --password-file {file}"), "the password is wrong");
     refused(
         &new,
-        &format!("volume store set {} --password-file /etc/passwd", store.path().display()),
+        &format!("volume store {} --password-file /etc/passwd", store.path().display()),
         "a different password",
     );
     assert!(

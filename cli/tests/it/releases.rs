@@ -95,7 +95,7 @@ fn a_backup_and_a_snapshot_of_each_release_are_restored_into_a_new_cell() {
         let node = Node::start(CAPACITY);
         let name = node.json(&["node", "ls", "--json"])["items"][0]["name"].take();
 
-        ok(&node, &["volume", "store", "set", &recorded("store"), "--password-file", &password]);
+        ok(&node, &["volume", "store", &recorded("store"), "--password-file", &password]);
         ok(&node, &["volume", "restore", "db/0", "--on", name.as_str().unwrap()]);
         let starts = node.dir.path().join("data/volumes/root/db/0/data/starts");
         assert_eq!(fs::read_to_string(starts).unwrap(), SECRET);
@@ -114,7 +114,7 @@ fn a_backup_and_a_snapshot_of_each_release_are_restored_into_a_new_cell() {
 #[test]
 fn the_client_reads_the_context_of_each_release() {
     for_each_release(|dir, _| {
-        let mut list = command(dir.path(), &["cell", "context", "ls", "--json"]);
+        let mut list = command(dir.path(), &["cell", "context", "--json"]);
         list.env("XDG_CONFIG_HOME", dir.path().join("client"));
         let contexts = support::json(&list.output().unwrap());
         let context = &contexts["items"][1];

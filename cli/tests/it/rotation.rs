@@ -121,7 +121,7 @@ fn users_who_are_connected_follow_and_others_are_told_to_log_in() {
         time.duration_since(std::time::UNIX_EPOCH).unwrap().as_secs()
     };
     let logged_in = seconds(done(brief.command(&["user", "ls", "--json"])), "brief", "created");
-    let expires = seconds(done(brief.command(&["context", "ls", "--json"])), "covey", "until");
+    let expires = seconds(done(brief.command(&["context", "--json"])), "covey", "until");
     assert_eq!(expires, logged_in + 90 * 24 * 3600, "the login is not prolonged");
     until("the watcher reads on", || fs::read_to_string(&events).unwrap().contains("new_authority"));
     follow.kill().unwrap();

@@ -8,7 +8,7 @@ use super::fake_agent::{FakeAgent, end, item};
 #[test]
 fn without_a_login_requests_go_to_the_local_agent() {
     let fake = FakeAgent::new(|_, _| vec![item(json!({"items": []})), end()]);
-    let list = fake.covey(&["context", "ls", "--json"]).json();
+    let list = fake.covey(&["context", "--json"]).json();
     assert_eq!(list["items"], json!([{"name": "local", "current": true}]));
     assert_eq!(fake.covey(&["jobs"]).code, Some(0));
 
@@ -16,12 +16,12 @@ fn without_a_login_requests_go_to_the_local_agent() {
     assert_eq!(done.code, Some(1));
     let said = "covey: cannot list jobs: no credentials for n1:7411: log in first\n  hint: create a token";
     assert!(done.err.starts_with(said) && done.err.contains("covey login --node n1:7411"), "{done:?}");
-    let done = fake.covey(&["context", "use", "lab"]);
+    let done = fake.covey(&["context", "lab"]);
     assert_eq!(
         done.err,
         "covey: cannot select context lab: there is no context `lab`; `covey login` creates one\n"
     );
-    assert_eq!(fake.covey(&["context", "use", "local"]).code, Some(0));
+    assert_eq!(fake.covey(&["context", "local"]).code, Some(0));
     assert_eq!(fake.calls(), [Call::from(calls::ListJobs {})]);
 }
 
@@ -69,10 +69,10 @@ fn an_invalid_context_file_is_named() {
         done.code == Some(1) && done.err.contains("contexts/lab.json is not a valid context"),
         "{done:?}"
     );
-    let list = fake.covey(&["context", "ls", "--json"]).json();
+    let list = fake.covey(&["context", "--json"]).json();
     assert!(list["items"][1]["error"].as_str().unwrap().contains("is not a valid context"), "{list}");
     // The local agent can still be selected.
-    assert_eq!(fake.covey(&["context", "use", "local"]).code, Some(0));
+    assert_eq!(fake.covey(&["context", "local"]).code, Some(0));
 }
 
 #[test]

@@ -80,5 +80,5 @@ fn a_stack_is_printed_as_one_file_that_can_be_read_again() {
         jobs.into_iter().map(|file| file.job.name).collect()
     };
     assert_eq!(printed(&["show", "root/shop", "--toml"]), ["db", "web"]);
-    assert_eq!(printed(&["job", "show", "root/web", "--toml"]), ["web"]);
+    assert_eq!(printed(&["job", "root/web", "--toml"]), ["web"]);
 }

@@ -6,10 +6,7 @@ use model::ids::JobKey;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::{
-    JobDocument, JobName,
-    short_forms::{full_command, new_name},
-};
+use crate::{JobDocument, JobName, short_forms::full_command};
 
 /// The permission that a verb requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,12 +60,16 @@ impl Verb {
 
     /// The verb as it is written on the command line, for messages.
     pub fn command(self) -> String {
-        let command = match self.name.split_once(' ') {
-            Some((first, rest)) => format!("{} {rest}", full_command(first)),
-            None if ["job", "task", "cell"].contains(&self.name) => format!("{} show", self.name),
-            None => full_command(self.name).to_owned(),
-        };
-        new_name(&command).map_or(command, str::to_owned)
+        match self.name {
+            "job" | "task" => "show".to_owned(),
+            "cell" => "cell show".to_owned(),
+            "volume store set" | "volume store show" => "volume store".to_owned(),
+            "volume store rm" => "volume store --forget".to_owned(),
+            name if let Some((first, rest)) = name.split_once(' ') => {
+                format!("{} {rest}", full_command(first))
+            }
+            name => full_command(name).to_owned(),
+        }
     }
 
     /// The verb's name in the audit log.

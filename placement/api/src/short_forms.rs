@@ -45,29 +45,6 @@ pub const SHORT_FORMS: &[(&str, &str)] = &[
     ("whatif", "report whatif"),
 ];
 
-/// Commands that were renamed or merged into another one, each with the command that replaces it.
-pub const RENAMED: &[(&str, &str)] = &[
-    ("cell context ls", "cell context"),
-    ("cell context use", "cell context"),
-    ("compose convert", "job render"),
-    ("job compose convert", "job render"),
-    ("job ls", "ps"),
-    ("job rm", "rm"),
-    ("job show", "show"),
-    ("job stack", "stack"),
-    ("task show", "show"),
-    ("user quota capacity", "user quota ls"),
-    ("volume store ls", "volume store"),
-    ("volume store rm", "volume store --forget"),
-    ("volume store set", "volume store"),
-    ("volume store show", "volume store"),
-];
-
-/// Returns the command that replaces `command`, or `None` if it was not renamed.
-pub fn new_name(command: &str) -> Option<&'static str> {
-    RENAMED.iter().find(|(old, _)| *old == command).map(|(_, new)| *new)
-}
-
 /// Returns the command that `verb` stands for, or `verb` itself if it is not a short form.
 pub fn full_command(verb: &str) -> &str {
     SHORT_FORMS.iter().find(|(short, _)| *short == verb).map_or(verb, |(_, full)| *full)

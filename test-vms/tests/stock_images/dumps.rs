@@ -55,7 +55,7 @@ fn check(Database { heading, image, fill, change, read }: Database) {
     let path = |name: &str| dir.path().join(name).display().to_string();
     fs::create_dir(path("store")).unwrap();
     fs::write(path("password"), "correct horse").unwrap();
-    db.covey(&["volume", "store", "set", &path("store"), "--password-file", &path("password")]);
+    db.covey(&["volume", "store", &path("store"), "--password-file", &path("password")]);
 
     db.wait_until(heading, |db| db.output(&["exec", "db/0", "--", "sh", "-c", fill]).status.success());
     db.covey(&["volume", "backup", "db/0"]);

@@ -1,18 +1,15 @@
 //! Hidden short forms of commands, such as `covey drain` for `covey node drain`. Scripts written for 1.0.0
-//! use them. They and the old names of renamed commands are replaced before parsing, so that each command is declared once.
+//! use them. They are replaced before parsing, so that each command is declared once.
 
 use std::ffi::OsString;
 
-use api::short_forms::{RENAMED, SHORT_FORMS, new_name};
+use api::short_forms::SHORT_FORMS;
 use clap::Subcommand as _;
 
 use super::nouns::{Job, Task};
 
 /// The global options that are followed by a value.
 const OPTIONS_WITH_VALUE: [&str; 4] = ["--socket", "--node", "--context", "-c"];
-
-/// Old names that fail without an argument. Their new commands would show the setting instead, and report success.
-const NEED_AN_ARGUMENT: [&str; 2] = ["cell context use", "volume store set"];
 
 /// Expands the short forms in a command line that starts with the program's name.
 pub(crate) fn expand(line: impl IntoIterator<Item = impl Into<OsString>>) -> Vec<OsString> {
@@ -26,7 +23,6 @@ pub(crate) fn expand(line: impl IntoIterator<Item = impl Into<OsString>>) -> Vec
     {
         line.insert(at, "stack".into());
     }
-    mark_shown_job(&mut line);
     expand_verb(&mut line);
     replace_stack_verb(&mut line);
     line
@@ -42,26 +38,11 @@ pub(crate) fn verb_position(line: &[OsString], verb: &str) -> Option<usize> {
     word_positions(line).into_iter().next().filter(|at| line[*at] == verb)
 }
 
-/// Replaces a verb of `SHORT_FORMS`, and then a command of `RENAMED`, even after `help`.
+/// Replaces a verb of `SHORT_FORMS`, even after `help`.
 pub(super) fn expand_verb(line: &mut Vec<OsString>) {
     let Some(at) = word_positions(line).into_iter().find(|at| line[*at] != "help") else { return };
     if let Some((_, full)) = SHORT_FORMS.iter().find(|(short, _)| line[at] == *short) {
         line.splice(at..=at, full.split(' ').map(OsString::from));
-    }
-    let mut positions = word_positions(line);
-    positions.retain(|position| *position >= at);
-    for (old, new) in RENAMED {
-        let Some(typed) = positions.get(..old.split(' ').count()) else { continue };
-        if typed.iter().zip(old.split(' ')).all(|(position, word)| line[*position] == word) {
-            for position in typed.iter().rev() {
-                line.remove(*position);
-            }
-            line.splice(at..at, new.split(' ').map(OsString::from));
-            if NEED_AN_ARGUMENT.contains(old) && typed.len() == positions.len() && !asks_for_help(line) {
-                line.push(OsString::new());
-            }
-            return;
-        }
     }
 }
 
@@ -73,25 +54,17 @@ fn asks_for_help(line: &[OsString]) -> bool {
 fn insert_show(line: &mut Vec<OsString>) {
     let positions = word_positions(line);
     let words: Vec<&str> = positions.iter().map(|at| line[*at].to_str().unwrap_or_default()).collect();
-    let is_left_out = match words[..] {
-        ["cell"] => !asks_for_help(line),
-        [_, "help"] | ["job", "compose"] => false,
-        [noun, verb] if new_name(&format!("{noun} {verb}")).is_some() => false,
-        ["job", name] => !Job::has_subcommand(name),
-        ["task", name] => !Task::has_subcommand(name),
-        _ => false,
-    };
-    if is_left_out {
-        line.insert(positions[0] + 1, "show".into());
-    }
-}
-
-/// Keeps `covey job show web` from showing a stack of that name, once the command has become `covey show`.
-fn mark_shown_job(line: &mut [OsString]) {
-    let [job, show, name] = word_positions(line)[..] else { return };
-    if line[job] == "job" && line[show] == "show" {
-        let target = format!("job:{}", line[name].to_string_lossy());
-        line[name] = target.into();
+    match words[..] {
+        ["cell"] if !asks_for_help(line) => line.insert(positions[0] + 1, "show".into()),
+        // These get a tip instead.
+        [_, "help"] | ["job", "compose" | "ls" | "stack"] => {}
+        ["job", name] if !Job::has_subcommand(name) => {
+            // A stack of this name is not meant.
+            line[positions[1]] = format!("job:{name}").into();
+            line[positions[0]] = "show".into();
+        }
+        ["task", name] if !Task::has_subcommand(name) => line[positions[0]] = "show".into(),
+        _ => {}
     }
 }
 
@@ -127,14 +100,10 @@ mod tests {
             ("covey help drain", "covey help node drain"),
             ("covey job --show-env web --node n1", "covey show --show-env job:web --node n1"),
             ("covey task web/0", "covey show web/0"),
-            ("covey job --json ls --all", "covey ps --json --all"),
-            ("covey help job rm", "covey help rm"),
-            ("covey context use lab", "covey cell context lab"),
-            ("covey context use", "covey cell context "),
-            ("covey volume store rm --wait", "covey volume store --forget --wait"),
+            ("covey context lab", "covey cell context lab"),
             ("covey cell --json", "covey cell show --json"),
             ("covey stack rm ann/shop --volumes", "covey rm stack:ann/shop --volumes"),
-            ("covey job stack stop --wait --timeout 1m shop", "covey stop --wait --timeout 1m stack:shop"),
+            ("covey stack stop --wait --timeout 1m shop", "covey stop --wait --timeout 1m stack:shop"),
             ("covey schema", "covey job schema"),
         ] {
             assert_eq!(expand(short.split(' ')), full.split(' ').collect::<Vec<_>>());
@@ -152,18 +121,6 @@ mod tests {
             assert!(covey.find_subcommand(*short).is_none(), "{short}");
             let found = full.split(' ').try_fold(&covey, |command, word| command.find_subcommand(word));
             assert!(found.is_some(), "{full}");
-        }
-    }
-
-    #[test]
-    fn each_old_name_stands_for_a_command_and_hides_none() {
-        let covey = Cli::built();
-        let exists = |path: &str| {
-            let mut words = path.split(' ').filter(|word| !word.starts_with('-'));
-            words.try_fold(&covey, |command, word| command.find_subcommand(word)).is_some()
-        };
-        for (old, new) in RENAMED {
-            assert!(!exists(old) && exists(new), "{old}");
         }
     }
 

@@ -19,6 +19,10 @@ const USUAL_VERBS: &[(&[&str], &str)] = &[
     (&["list", "get", "container", "service", "apps", "machine", "stack ps", "stack services", "port"], "ps"),
     (&["deploy", "launch", "stack deploy"], "up', or for a job file 'covey run FILE"),
     (&["submit", "create", "update", "job compose"], "run FILE"),
+    (&["job ls"], "ps"),
+    (&["job rm"], "rm NAME"),
+    (&["job show", "task show"], "show NAME"),
+    (&["job stack"], "stack --help"),
     (&["help compose"], "compose --help"),
     (
         &["build", "buildx", "image build"],
@@ -63,7 +67,7 @@ const USUAL_VERBS: &[(&[&str], &str)] = &[
     (&["domain", "domains", "ingress"], "set JOB domain=NAME"),
     (&["user create"], "user add NAME"),
     (&["user quota bounds"], "user quota set OWNER NAME=AMOUNT"),
-    (&["user quota limits"], "user quota ls OWNER"),
+    (&["user quota limits", "user quota capacity"], "user quota ls OWNER"),
     (&["cell snapshot show"], "cell snapshot restore FILE --dry-run"),
     (&["whoami", "logout"], "cell context --help"),
 ];
@@ -216,6 +220,8 @@ mod tests {
     #[test]
     fn a_removed_command_or_option_names_its_replacement() {
         assert!(message("covey report simulate placement").contains("covey-lab simulate"));
+        assert!(message("covey job ls").contains("try 'covey ps'"));
+        assert!(message("covey job rm web").contains("try 'covey rm NAME'"));
         assert!(message("covey whatif run web.toml --count 3").contains("--set count=N"));
     }
 

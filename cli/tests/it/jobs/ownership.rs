@@ -96,7 +96,7 @@ fn a_new_user_with_an_old_name_gets_neither_its_backups_nor_its_events_nor_its_l
     fs::write(&password, "correct horse\n").unwrap();
     as_root(
         &node,
-        &format!("volume store set {} --password-file {}", store.path().display(), password.display()),
+        &format!("volume store {} --password-file {}", store.path().display(), password.display()),
     );
     let old = log_in(&node, "old");
     start(&node, "ann", VOLUME);

@@ -149,7 +149,7 @@ impl Site {
             fs::remove_dir_all(store).map_err(Error::file("remove", store))?;
         }
         fs::create_dir(store).map_err(Error::file("create", store))?;
-        self.covey(&["volume", "store", "set", &store.to_string_lossy(), "--password-file", &self.password])?;
+        self.covey(&["volume", "store", &store.to_string_lossy(), "--password-file", &self.password])?;
         self.restic("h1", store, "init").map(drop)
     }
 

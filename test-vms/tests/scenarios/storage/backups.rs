@@ -33,7 +33,7 @@ fn a_volume_moves_and_outlives_its_node() {
             if log.split_whitespace().eq(wanted.split(' ')) { Ok(()) } else { Err(log) }
         })
     };
-    covey(&format!("volume store set {store} --password-file {password}"));
+    covey(&format!("volume store {store} --password-file {password}"));
     cell.run(via, &cell.file("db.toml", &format!("prefer = ['node={first}']\n{JOB}")));
     wait_log(first, first);
 

@@ -87,7 +87,7 @@ fn the_advice_of_why_restores_a_backup_while_the_failed_node_is_up() {
     let store = cell.file("store", "");
     std::fs::remove_file(&store).and_then(|()| std::fs::create_dir(&store)).unwrap();
     let password = cell.file("password", "a long password");
-    cell.command("h1", &format!("volume store set {store} --password-file {password}"));
+    cell.command("h1", &format!("volume store {store} --password-file {password}"));
     start_plain(&cell, "h3");
     cell.run_script("h1", "covey exec plain -- /busybox sh -c 'echo saved > /data/note'");
     cell.command("h1", "volume backup plain/0");

@@ -39,7 +39,7 @@ fn a_mirrored_volume_is_backed_up_restored_copied_and_removed() {
     let password = cell.file("password", "correct horse");
     let store = cell.file("store", "");
     fs::remove_file(&store).and_then(|()| fs::create_dir(&store)).unwrap();
-    cell.command("h1", &format!("volume store set {store} --password-file {password}"));
+    cell.command("h1", &format!("volume store {store} --password-file {password}"));
     cell.start_notes();
     cell.command("h1", &format!("cp {} db/0:/data", cell.file("upload", "uploaded")));
     cell.command("h1", "volume backup db/0");
