@@ -316,7 +316,14 @@ impl<D: Disk> StateMachine<D> {
                     EntryPayload::Blank => Vec::new(),
                     EntryPayload::Normal(batch) => {
                         view.log_bytes.entries.fetch_add(batch.size(), Relaxed);
-                        apply(Arc::make_mut(ledger), batch, view).map_err(|e| unknown(entry.log_id, e))?
+                        // A new cell gets its level with its first batch, and so has no older entries.
+                        let level = ledger.cell.is_some().then_some(ledger.level);
+                        let answers = apply(Arc::make_mut(ledger), batch, view)
+                            .map_err(|e| unknown(entry.log_id, e))?;
+                        if level.is_some_and(|before| before < ledger.level) {
+                            view.log_bytes.raised_at.store(entry.log_id.index, Relaxed);
+                        }
+                        answers
                     }
                     EntryPayload::Membership(changed) => {
                         *members = StoredMembership::new(Some(entry.log_id), changed.clone());

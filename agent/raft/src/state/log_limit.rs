@@ -1,11 +1,11 @@
 //! Limits the size of the log in bytes. openraft only counts entries, but a single entry can be several
-//! megabytes.
+//! megabytes. Also drops the entries of a lower ledger level, so that no voter has to replay them.
 
 use std::{
     path::PathBuf,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -26,6 +26,8 @@ pub(crate) struct LogBytes {
     pub(crate) snapshot: AtomicUsize,
     /// The size of the entries applied since the snapshot.
     pub(crate) entries: AtomicUsize,
+    /// Raft's index of the entry that has last raised the ledger's level, or 0.
+    pub(crate) raised_at: AtomicU64,
     /// The file that holds both. It is not set in the simulation.
     pub(crate) file: OnceLock<PathBuf>,
 }
@@ -33,6 +35,10 @@ pub(crate) struct LogBytes {
 impl LogBytes {
     pub(crate) fn reserve(&self) -> ReserveState {
         self.file.get().map_or(ReserveState::Intact, |path| Reserve::LEDGER.state(path))
+    }
+
+    fn raised_at(&self) -> Option<u64> {
+        Some(self.raised_at.load(Relaxed)).filter(|index| *index > 0)
     }
 
     fn needs_snapshot(&self) -> bool {
@@ -43,7 +49,8 @@ impl LogBytes {
 }
 
 /// Triggers a snapshot when the log has grown enough, and then purges the log up to the previous snapshot, so
-/// that a slightly lagging voter can still catch up from the log. Returns when the Raft core stops.
+/// that a slightly lagging voter can still catch up from the log. A new level gets a snapshot at once, and the entries before it
+/// are purged. Returns when the Raft core stops.
 pub(crate) async fn limit_log(raft: Raft<TokioTypeConfig>, bytes: Arc<LogBytes>) -> Option<()> {
     let mut metrics = raft.metrics();
     // The metrics change with each heartbeat, but the disk needs to be examined only after new entries.
@@ -51,13 +58,14 @@ pub(crate) async fn limit_log(raft: Raft<TokioTypeConfig>, bytes: Arc<LogBytes>)
     loop {
         let is_due = metrics.wait_for(|now| {
             let is_new = std::mem::replace(&mut examined, now.last_applied) != now.last_applied;
-            is_new && now.last_applied > now.snapshot && bytes.needs_snapshot()
+            let lacks_level = now.snapshot.index() < bytes.raised_at();
+            is_new && now.last_applied > now.snapshot && (lacks_level || bytes.needs_snapshot())
         });
         let earlier = is_due.await.ok()?.snapshot.index();
         raft.trigger().snapshot().await.ok()?;
-        metrics.wait_for(|now| now.snapshot.index() > earlier).await.ok()?;
-        if let Some(earlier) = earlier {
-            raft.trigger().purge_log(earlier).await.ok()?;
+        let newest = metrics.wait_for(|now| now.snapshot.index() > earlier).await.ok()?.snapshot.index();
+        if let Some(last) = earlier.max(bytes.raised_at().min(newest)) {
+            raft.trigger().purge_log(last).await.ok()?;
         }
     }
 }

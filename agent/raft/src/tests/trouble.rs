@@ -317,6 +317,23 @@ async fn the_log_is_limited_in_bytes_however_few_entries_it_has() {
     ledger.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_level_replaces_all_older_entries_with_a_snapshot() {
+    let (_dir, path) = place();
+    filled(&path, 3).await;
+    let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
+    let raise = ledger::Command::RaiseLevel { level: ledger::level::LEVEL };
+    ledger.propose(&ledger::Entry::new(None, 0, raise)).await.unwrap();
+    let mut metrics = ledger.core().unwrap().raft.metrics();
+    let is_purged = metrics.wait_for(|now| now.purged.is_some() && now.purged == now.last_applied);
+    tokio::time::timeout(std::time::Duration::from_secs(60), is_purged).await.unwrap().unwrap();
+    let before = ledger.state();
+    ledger.shutdown().await;
+    let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
+    assert_eq!(ledger.state(), before);
+    ledger.shutdown().await;
+}
+
 /// Otherwise the loss of the next commit would not be noticed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cleared_file_keeps_its_number_of_commits() {
