@@ -17,3 +17,4 @@ pub mod on_worker;
 pub(crate) mod pace;
 pub(crate) mod read;
 pub(crate) mod sink;
+mod unknown_fields;

@@ -8,7 +8,7 @@ use std::{env, fs, path::Path};
 use gossip::membership::StateSync;
 use raft::{RaftCall, RaftReply};
 use schemars::JsonSchema;
-use serde_json::Value;
+use serde_json::{Value, json};
 use wire::{
     FromAgent, ToAgent, Welcome,
     join::{JoinRequest, JoinResponse},
@@ -38,6 +38,16 @@ enum Message {
     RaftReply(Box<RaftReply>),
 }
 
+/// An agent of 2.1.0 refuses an unknown call, but ignores an unknown field, and would then do something else than it was asked to.
+fn new_fields_of_calls(golden: &Value) -> Vec<String> {
+    let calls = json!({"$defs": golden["$defs"], "$ref": "#/$defs/Call"});
+    let added = Changes::between(&calls, &schema_of::<api::Call>()).new_fields;
+    added
+        .iter()
+        .map(|path| format!("{path}: a cell of 2.1.0 ignores this field, so declare a new call"))
+        .collect()
+}
+
 #[test]
 fn messages_between_nodes_stay_compatible() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/messages.schema.json");
@@ -46,7 +56,8 @@ fn messages_between_nodes_stay_compatible() {
     if path.exists() || !is_updating {
         let text = fs::read_to_string(&path).expect("UPDATE=1 creates the golden file");
         let golden: Value = serde_json::from_str(&text).unwrap();
-        let Changes { breaking, compatible } = Changes::between(&golden, &current);
+        let Changes { mut breaking, compatible, .. } = Changes::between(&golden, &current);
+        breaking.extend(new_fields_of_calls(&golden));
         assert!(
             breaking.is_empty(),
             "these changes break a rolling upgrade: {breaking:#?}\n\

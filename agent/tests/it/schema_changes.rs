@@ -24,6 +24,8 @@ pub(crate) fn schema_of<T: JsonSchema>() -> Value {
 pub(crate) struct Changes {
     pub(crate) compatible: Vec<String>,
     pub(crate) breaking: Vec<String>,
+    /// The paths of the compatible changes that add a field.
+    pub(crate) new_fields: Vec<String>,
 }
 
 impl Changes {
@@ -156,7 +158,8 @@ impl<'a> Comparison<'a> {
                     self.changes.breaking.push(format!("{path}: only one version requires the field"))
                 }
                 (None, Some(_)) => {
-                    self.changes.compatible.push(format!("{path}: an optional field was added"))
+                    self.changes.compatible.push(format!("{path}: an optional field was added"));
+                    self.changes.new_fields.push(path);
                 }
                 (Some(old), Some(new)) => self.compare(&path, old, new),
             }
@@ -223,6 +226,8 @@ mod tests {
     #[test]
     fn a_field_may_be_added_only_if_it_is_optional() {
         assert_eq!(verdict::<Call<Ping>, Call<Extended<Option<u32>>>>(), Verdict::Compatible);
+        let grown = Changes::between(&schema_of::<Ping>(), &schema_of::<Extended<Option<u32>>>());
+        assert_eq!(grown.new_fields, ["/more"]);
         assert_eq!(verdict::<Call<Ping>, Call<Extended<u32>>>(), Verdict::Breaking);
         assert_eq!(verdict::<Extended<Option<u32>>, Ping>(), Verdict::Breaking);
         assert_eq!(verdict::<Extended<Option<u32>>, Extended<u32>>(), Verdict::Breaking);

@@ -3,7 +3,7 @@
 //! principals together. A request that exceeds the limit waits for free memory, and is refused after a
 //! timeout.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use agent_control::{errors::invalid, turns::PerPrincipal, upgrades};
 use api::{MAX_JSON_BYTES, MAX_PARSED_BYTES, PROTOCOL, Request, parsed_bytes};
@@ -13,13 +13,14 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::{NodeId, Principal},
 };
+use serde_json::{Value, json};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, copy, sink},
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
 
-use super::connection::Stopped;
+use super::{connection::Stopped, unknown_fields};
 
 /// The minimum memory charged to a request. It covers the stream, the task and the response.
 const MIN_REQUEST_BYTES: usize = 16 << 10;
@@ -110,7 +111,7 @@ impl Intake {
             return Err(too_long("bytes in memory", values, MAX_PARSED_BYTES).into());
         }
         held.append(&mut self.take(principal, values).await?);
-        let request: Request = serde_json::from_slice(&json).map_err(not_understood)?;
+        let request = parse(&json)?;
         if principal.0 != ROOT && request.call.rules().is_large() {
             let turn = timeout(self.patience, self.lists.semaphore(principal).acquire_owned()).await;
             held.push(turn.ok().and_then(Result::ok).ok_or_else(|| {
@@ -160,8 +161,17 @@ pub(crate) fn admit(request: &Request, node: NodeId) -> Result<RequestStamp, Ref
     Ok(RequestStamp { principal, id: request.id.clone(), node: Some(node) })
 }
 
-/// The usual cause is a client of another version, with a call that this agent does not have.
-fn not_understood(error: serde_json::Error) -> Refusal {
+fn parse(json: &[u8]) -> Result<Request, Refusal> {
+    let request: Request = serde_json::from_slice(json).map_err(not_understood)?;
+    let sent: Value = serde_json::from_slice(json).map_err(not_understood)?;
+    match unknown_fields::find(&sent["call"], &json!(request.call)) {
+        Some(path) => Err(not_understood(format_args!("unknown field `call{path}`"))),
+        None => Ok(request),
+    }
+}
+
+/// The usual cause is a client of another version, with a call or an option that this agent does not have.
+fn not_understood(error: impl Display) -> Refusal {
     let version = upgrades::version();
     let message = format!("this agent runs covey {version}, and does not understand the request: {error}");
     let hint = format!(

@@ -178,3 +178,27 @@ async fn a_client_with_an_unknown_call_learns_the_version_of_the_agent() {
     assert!(refusal.message.contains(upgrades::version()), "{}", refusal.message);
     assert!(refusal.hint.unwrap().contains("upgrade the cell"));
 }
+
+#[test]
+fn a_call_with_an_unknown_field_is_refused() {
+    let job = JobName::split("web");
+    let stop = Call::from(calls::Stop { job, index: None, prune: false });
+    for (call, place, path) in [
+        (stop.clone(), "/call/jobs/stop", "call.jobs.stop.purge"),
+        (stop, "/call/jobs/stop/job", "call.jobs.stop.job.purge"),
+        (run(json!({"name": "web"})), "/call/jobs/run_all", "call.jobs.run_all.purge"),
+        (run(json!({"name": "web"})), "/call/jobs/run_all/jobs/0", "call.jobs.run_all.jobs[0].purge"),
+    ] {
+        let with = |value: Value| {
+            let mut sent = json!(request(call.clone()));
+            sent.pointer_mut(place).unwrap()["purge"] = value;
+            parse(sent.to_string().as_bytes())
+        };
+        let refusal = with(json!(true)).unwrap_err();
+        assert!(
+            refusal.message.contains(path) && refusal.message.contains(upgrades::version()),
+            "{refusal:?}"
+        );
+        assert_eq!(with(json!(false)).unwrap().call, call);
+    }
+}
