@@ -500,7 +500,7 @@ mod tests {
     use super::*;
 
     fn ledger(id: &str, member: &Key) -> Ledger {
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         let create = Command::CreateCell { cell: CellId(id.into()), name: "lab".into(), generation: 1 };
         ledger.apply(1, &Entry::new(None, 0, create));
         ledger.apply(2, &Entry::new(None, 0, Command::Admit { node: member.node(), name: "n1".into() }));

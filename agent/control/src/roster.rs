@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn nodes_are_found_by_name_or_id_and_others_are_suggested() {
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         for (id, name) in [(0xab, "web-1"), (0xcd, "web-2"), (0xef, "db")] {
             ledger.roster.insert(NodeId(id), Member { name: name.into(), ..Member::default() });
         }

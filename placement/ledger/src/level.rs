@@ -57,6 +57,12 @@ impl Entry {
 }
 
 impl Ledger {
+    /// An empty ledger with the rules of a new cell, for tests. A log is always replayed from [`Ledger::default`], which has the
+    /// rules of the first level.
+    pub fn at_newest_level() -> Ledger {
+        Ledger { level: LEVEL, ..Ledger::default() }
+    }
+
     /// Checks that all voters support the entry's level, so that it may be proposed.
     ///
     /// # Errors

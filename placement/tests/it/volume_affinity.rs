@@ -360,7 +360,6 @@ pub(crate) fn as_compose(world: &mut World, name: &str) {
 /// The job `db` has a volume of its stack on n2.
 fn with_stack_volume(per_task: bool) -> World {
     let mut world = three();
-    world.ledger.level = ledger::level::LEVEL_2_1;
     let volume = json!({"name": "data", "path": "/data", "of_stack": true, "per_task": per_task});
     world.submit("me", "db", json!({"stack": "shop", "task.volumes": [volume]}));
     hold(&mut world, 2, "data", 5);
@@ -394,7 +393,6 @@ fn new_replicas_share_the_volume_of_a_compose_service_and_old_ones_keep_theirs()
 fn a_one_off_job_joins_no_release_and_creates_the_volumes_of_a_service_that_does_not_exist() {
     for is_one_off in [true, false] {
         let mut world = three();
-        world.ledger.level = ledger::level::LEVEL_2_1;
         let volumes = json!([{"name": "data", "path": "/data", "of_stack": true}]);
         let keys = json!({
             "stack": "shop", "kind": "batch", "one_off": is_one_off, "task.volumes": volumes, "task.volumes_of": "db",
@@ -417,7 +415,6 @@ fn replicas_do_not_share_a_volume_with_per_task() {
 #[test]
 fn volumes_remember_their_earlier_names_through_a_rename_and_its_rollback() {
     let mut world = three();
-    world.ledger.level = ledger::level::LEVEL_2_1;
     record(&mut world, "web", 2, &["data"], None);
     for (from, to) in [("web", "api"), ("api", "web")] {
         step(&mut world, VolumeStep::Rename { from: key(from), to: key(to) });

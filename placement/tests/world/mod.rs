@@ -120,7 +120,7 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
 impl World {
     /// A cell with an active placer and connected nodes with these names, cores and GiB.
     pub(crate) fn new(nodes: &[(&str, u64, u64)]) -> World {
-        let mut world = World { ledger: Ledger::default(), view: View::default(), seq: 0 };
+        let mut world = World { ledger: Ledger::at_newest_level(), view: View::default(), seq: 0 };
         world.view.now_ms = 1_000;
         world.entry(Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 });
         for (at, (name, cores, gib)) in nodes.iter().enumerate() {

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     fn ledger(nodes: u64) -> Ledger {
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         for n in 1..=nodes {
             ledger
                 .roster

@@ -70,7 +70,7 @@ mod tests {
 
     /// A cell of nodes 1 to 3 that wants four copies of a job.
     fn ledger() -> Arc<Ledger> {
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         let mut commands =
             vec![Command::CreateCell { cell: CellId("ab".repeat(32)), name: "home".into(), generation: 1 }];
         for id in 1..=3 {

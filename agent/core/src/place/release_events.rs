@@ -74,7 +74,7 @@ mod tests {
             let ended_ms = (state != ReleaseState::Running).then_some(0);
             stack.releases.push(Release { number, state, ended_ms, ..Release::default() });
         }
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         ledger.stacks.insert(StackKey { owner: "ann".into(), name: "shop".into() }, Arc::new(stack));
         ledger
     }

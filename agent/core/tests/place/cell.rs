@@ -110,7 +110,7 @@ impl Cell {
             print,
             dice: Dice::new(seed),
             now: 1_000,
-            ledger: Ledger::default(),
+            ledger: Ledger::at_newest_level(),
             place: PlacerCore::new(PlacerConfig { checks_plans: true, ..PlacerConfig::default() }),
             wake: None,
             proposed: VecDeque::new(),

@@ -24,7 +24,7 @@ use crate::place::models::NodeModel;
 fn activated(nodes: usize, more: Option<Command>) -> PlacerEvent {
     let create = Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 };
     let admit = (1..=nodes as u64).map(|id| Command::Admit { node: NodeId(id), name: format!("n{id}") });
-    let mut ledger = Ledger::default();
+    let mut ledger = Ledger::at_newest_level();
     for command in
         [create].into_iter().chain(admit).chain(more).chain([Command::Activate { node: NodeId(1) }])
     {

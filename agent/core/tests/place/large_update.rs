@@ -55,7 +55,7 @@ impl Cell {
     fn new() -> Cell {
         let mut cell = Cell {
             now: 1_000,
-            ledger: Ledger::default(),
+            ledger: Ledger::at_newest_level(),
             core: PlacerCore::new(PlacerConfig::default()),
             nodes: BTreeMap::new(),
             due: BTreeMap::new(),

@@ -43,7 +43,7 @@ fn in_sync() -> Ledger {
         VolumeCopy { node: PRIMARY, generation: Generation::default(), names: ["data".to_string()].into() };
     let record =
         VolumeUpdate { key: key(), revision: None, change: VolumeChange::Current { copy, stack: None } };
-    let mut ledger = Ledger::default();
+    let mut ledger = Ledger::at_newest_level();
     for command in [
         Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 },
         Command::Admit { node: PRIMARY, name: "n1".into() },

@@ -32,7 +32,7 @@ impl NodeModel {
             name: name.into(),
             addr: String::new(),
             version: "0.1.0".into(),
-            ledger_level: 1,
+            ledger_level: ledger::level::LEVEL,
             labels: BTreeMap::new(),
             capacity: Resources::new(cores * 1000, gib << 30),
             images: Default::default(),

@@ -48,7 +48,7 @@ impl Cell {
     fn new() -> Cell {
         let mut cell = Cell {
             now: 1_000,
-            ledger: Ledger::default(),
+            ledger: Ledger::at_newest_level(),
             place: PlacerCore::new(PlacerConfig::default()),
             nodes: BTreeMap::new(),
             nonce: 0,

@@ -33,7 +33,7 @@ fn commit(ledger: &mut Ledger, command: Command) {
 
 impl Cell {
     fn new() -> Cell {
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         commit(
             &mut ledger,
             Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 },

@@ -93,7 +93,7 @@ impl Script {
     fn new() -> Script {
         Script {
             core: PlacerCore::new(PlacerConfig { checks_plans: true, ..PlacerConfig::default() }),
-            ledger: Ledger::default(),
+            ledger: Ledger::at_newest_level(),
             now: 1_000,
             nodes: BTreeMap::new(),
             sessions: BTreeMap::new(),

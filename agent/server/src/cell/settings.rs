@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn the_event_names_only_the_settings_that_changed() {
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         ledger.settings.lost_after_ms = 30_000;
         let before = values(&ledger);
         ledger.settings.lost_after_ms = 90_000;

@@ -254,7 +254,7 @@ mod tests {
 
     /// A cell with the users ann, bob, who may read all jobs, and eve, and the admin ops.
     fn ledger() -> Ledger {
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         let mut apply = |command| {
             let index = ledger.applied + 1;
             ledger.apply(index, &Entry::new(None, 1_000, command));

@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_token_of_root_is_paced_like_a_tenant() {
-        let ledger = Ledger::default();
+        let ledger = Ledger::at_newest_level();
         assert!(is_tenant(&ledger, &Principal("ci@root#0123456789ab".into())));
         assert!(!is_tenant(&ledger, &Principal(ROOT.into())));
     }

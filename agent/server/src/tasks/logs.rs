@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn a_follower_waits_for_a_job_that_is_newer_than_the_local_ledger() {
         let task = TaskKey { uid: model::ids::Uid { cell: 1, index: 7, part: 0 }, index: 0 };
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         for (applied, expected) in [(6, true), (7, false)] {
             ledger.applied = applied;
             assert_eq!(may_be_wanted(&ledger, task), expected);

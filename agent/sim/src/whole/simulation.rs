@@ -27,7 +27,8 @@ const MAX_PROPOSALS: u32 = 2_000;
 pub(super) struct Simulation {
     pub(super) cell: Cell,
     pub(super) world: SharedWorld,
-    /// The ledger level that new nodes know. In most cells it is the newest one from the start; the others are upgraded.
+    /// The ledger level that new nodes know. Most cells have the next version's from the start. The others begin with this
+    /// version's, and are upgraded.
     level: u32,
     /// The task group most recently assigned to a machine. These numbers are far above those of the agents'
     /// groups.
@@ -52,7 +53,7 @@ impl Simulation {
         let world = World::new(cell.net.clone(), telling, remove);
         // All simulated nodes share this process, so it must be able to read the entries of the newer ones.
         raft::assume_level(NEWER);
-        let level = level.unwrap_or_else(|| if chance(750) { NEWER } else { 1 });
+        let level = level.unwrap_or_else(|| if chance(750) { NEWER } else { ledger::level::LEVEL });
         let mut simulation = Simulation { cell, world, level, last_machine_group: 1 << 40 };
         let found = Command::CreateCell {
             cell: model::ids::CellId("ab".repeat(32)),

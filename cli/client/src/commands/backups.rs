@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     fn new_cell(id: &str) -> Ledger {
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         let create = Command::CreateCell { cell: CellId(id.into()), name: id.into(), generation: 1 };
         ledger.apply(1, &Entry::new(None, 0, create));
         ledger

@@ -168,7 +168,7 @@ mod tests {
             parsed: &|_| None,
         };
         let key = JobKey { owner: "ann".into(), name: "web".into() };
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         for image in ["a", "b"] {
             let mut document = web();
             document["task"]["image"] = json!(image);

@@ -77,7 +77,7 @@ fn the_key_public_gets_a_hint_to_use_publish() {
 
 #[test]
 fn allow_cannot_add_an_unknown_owner_but_may_keep_one() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     run.line("found lab");
     run.line("submit robert/api");
     let refused = run.line(r#"submit ann/db allow=["robret"]"#);

@@ -38,7 +38,7 @@ fn submit(ledger: &mut Ledger, jobs: &[(&str, &str)]) -> String {
 
 #[test]
 fn a_published_port_belongs_to_one_job_until_that_ends() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     run.line("found lab");
     let ledger = &mut run.ledger;
     assert_eq!(submit(ledger, &[("ann/a", "80:80")]), "");
@@ -54,7 +54,7 @@ fn a_published_port_belongs_to_one_job_until_that_ends() {
 
 #[test]
 fn nobody_publishes_the_host_port_of_another_owner() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     run.line("found lab");
     let ledger = &mut run.ledger;
     assert_eq!(submit(ledger, &[("bob/first", "6379:80")]), "");
@@ -78,7 +78,7 @@ fn published_port(ledger: &Ledger, job: &str) -> u16 {
 
 #[test]
 fn a_chosen_port_stays_with_its_job_while_no_other_job_has_taken_it() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     run.line("found lab");
     let ledger = &mut run.ledger;
     assert_eq!(submit(ledger, &[("ann/a", "80")]), "");
@@ -103,7 +103,7 @@ fn a_chosen_port_stays_with_its_job_while_no_other_job_has_taken_it() {
 
 #[test]
 fn chosen_ports_differ_and_count_against_the_owners_limit() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     run.line("found lab");
     let names: Vec<_> = (0..250).map(|n| format!("ann/a{n}")).collect();
     let jobs: Vec<_> = names.iter().map(|job| (job.as_str(), "80")).collect();
@@ -115,7 +115,7 @@ fn chosen_ports_differ_and_count_against_the_owners_limit() {
 
 #[test]
 fn one_owner_cannot_take_all_published_ports() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     run.line("found lab");
     let names: Vec<_> = (0..251).map(|n| (format!("ann/a{n}"), format!("{}:80", 2000 + n))).collect();
     let jobs: Vec<_> = names.iter().map(|(job, port)| (job.as_str(), port.as_str())).collect();

@@ -1,6 +1,6 @@
 //! The loss of a primary.
 
-use ledger::{Command, MirrorChange, PairChange, level::LEVEL_2_1};
+use ledger::{Command, MirrorChange, PairChange};
 use model::{
     ids::NodeId,
     mirror::{CopyState, Epoch},
@@ -75,7 +75,6 @@ fn a_task_that_waits_on_a_reverted_primary_is_stopped_so_that_why_offers_the_cho
 #[test]
 fn copies_that_differ_do_not_fail_over_until_they_are_repaired() {
     let mut cell = Cell::in_sync(json!({}));
-    cell.world.ledger.level = LEVEL_2_1;
     let revision = cell.mirror(0).pair.revision;
     cell.change(0, MirrorChange::Verified { revision, differing_bytes: 4096 });
     cell.world.node(1).status = NodeStatus::Gone;

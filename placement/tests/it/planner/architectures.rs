@@ -14,7 +14,6 @@ const NOT_ON_N3: &str = "its image has no variant for arm64, the architecture of
 
 fn mixed() -> World {
     let mut world = three();
-    world.ledger.level = ledger::level::LEVEL_2_1;
     (1..).zip(["x86_64", "x86_64", "aarch64"]).for_each(|(id, arch)| world.label(id, "arch", arch));
     world
 }

@@ -1,8 +1,6 @@
 //! The limits of API tokens, and the key `cell`.
 
-use ledger::{
-    Answer, ApiToken, Command, Entry, Expect, LogForwarding, RequestStamp, Role, Sealed, level::LEVEL_2_1,
-};
+use ledger::{Answer, ApiToken, Command, Entry, Expect, LogForwarding, RequestStamp, Role, Sealed};
 use model::ids::{CellId, Principal, RequestId};
 use serde_json::json;
 
@@ -199,7 +197,6 @@ fn a_token_for_a_stack_does_not_reach_a_stack_whose_name_begins_alike() {
 #[test]
 fn a_user_manages_a_limited_number_of_tokens_for_their_own_jobs() {
     let mut world = cell();
-    world.ledger.level = LEVEL_2_1;
     let ann = user("ann");
     let new = |number: u32, owner: &str| Command::ApiToken {
         hash: format!("f{number:063}"),
@@ -222,7 +219,6 @@ fn a_user_manages_a_limited_number_of_tokens_for_their_own_jobs() {
 #[test]
 fn a_version_from_a_token_of_an_admin_has_the_limits_of_a_tenant() {
     let mut world = cell();
-    world.ledger.level = LEVEL_2_1;
     let token = create(&mut world, "a", ci("root", None, &[])).unwrap();
     for (name, by) in [("own", user("root")), ("from-ci", token)] {
         let key = job("root", name);

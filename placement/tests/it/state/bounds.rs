@@ -11,7 +11,7 @@ use crate::state::scripts::{Run, key};
 
 #[test]
 fn versions_and_requests_are_bounded() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     run.line("found lab");
     for cores in 1..=30 {
         run.line(&format!("submit ann/web task.cpu={cores}"));
@@ -36,7 +36,7 @@ fn versions_and_requests_are_bounded() {
 
 #[test]
 fn failures_and_restarts_beyond_the_count_are_forgotten() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     for line in ["found lab", "submit ann/etl kind=batch count=4", "restart ann/etl/3"] {
         run.line(line);
     }
@@ -48,7 +48,7 @@ fn failures_and_restarts_beyond_the_count_are_forgotten() {
 
 #[test]
 fn what_a_refusal_quotes_is_cut() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     run.line("found lab");
     let document: Map<String, Value> = [("ü".repeat(50_000), json!(1))].into_iter().collect();
     let command = Command::submit(key("ann/web"), document.into(), [].into(), Expect::Any);
@@ -66,7 +66,7 @@ fn a_ledger_with_long_request_ids_shrinks_when_it_is_read() {
         json!({"request": {"principal": "root", "id": id}, "at_ms": 1, "command": command})
     };
     let long = |n: u32| format!("{n:08}{}", "a".repeat(100_000));
-    let mut run = Run::default();
+    let mut run = Run::new();
     run.line("found lab");
     // As written by a build without a limit.
     let mut poisoned = serde_json::to_value(&run.ledger).unwrap();
@@ -100,7 +100,7 @@ fn a_ledger_with_long_request_ids_shrinks_when_it_is_read() {
 
 #[test]
 fn a_retry_gets_the_code_of_a_rejection_and_only_the_first_caller_its_message() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     run.line("found lab");
     let command = json!({"delete": {"job": key("ann/web")}});
     let entry = json!({"request": {"principal": "ann", "id": "1"}, "at_ms": 1, "command": command});

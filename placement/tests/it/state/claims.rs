@@ -10,12 +10,6 @@ use super::{
 };
 use crate::world::{World, document, job};
 
-fn upgraded() -> World {
-    let mut world = cell();
-    world.ledger.level = LEVEL_2_1;
-    world
-}
-
 fn site(name: &str) -> Value {
     json!({"stack": "shop", "domain": name, "task.ports": ["http"]})
 }
@@ -38,7 +32,7 @@ fn submit_as(world: &mut World, who: &Principal, keys: Value) -> bool {
 
 #[test]
 fn a_user_gets_only_the_granted_domains_and_ports() {
-    let mut world = upgraded();
+    let mut world = cell();
     let ann = user("ann");
     grant(&mut world, "ann", &["domain:example.org", "ports:8000-8009", "host.low_ports"], &[]);
     for keys in [site("example.org"), site("*.a.example.org"), server(&["8009:80", "25:25", "81"])] {
@@ -53,6 +47,7 @@ fn a_user_gets_only_the_granted_domains_and_ports() {
 #[test]
 fn what_exists_at_the_upgrade_can_be_submitted_again() {
     let mut world = cell();
+    world.ledger.level = 1;
     let jobs = [("web", site("example.org")), ("db", server(&["5432:5432"]))];
     for (name, keys) in jobs.clone() {
         assert_eq!(may(&world, &user("ann"), &run("ann", name, keys.clone())), "yes");
@@ -68,7 +63,7 @@ fn what_exists_at_the_upgrade_can_be_submitted_again() {
 
 #[test]
 fn a_token_keeps_what_its_stack_has_and_adds_only_what_was_named() {
-    let mut world = upgraded();
+    let mut world = cell();
     world.submit("root", "shop-web", server(&["25:25"]));
     world.submit("root", "blog", json!({"publish": ["8080:80"], "task.ports": ["http"]}));
     let token = create(&mut world, "a", ci("root", Some("shop"), &["domain:shop.example"])).unwrap();
@@ -84,7 +79,7 @@ fn a_token_keeps_what_its_stack_has_and_adds_only_what_was_named() {
 
 #[test]
 fn a_token_gets_no_more_ports_than_its_owner() {
-    let mut world = upgraded();
+    let mut world = cell();
     grant(&mut world, "ann", &["ports:8000-8009"], &[]);
     assert_eq!(create(&mut world, "a", ci("ann", None, &["ports:8000-8010"])), None);
     let token = create(&mut world, "b", ci("ann", None, &["ports:8001-8002"])).unwrap();
@@ -96,7 +91,7 @@ fn a_token_gets_no_more_ports_than_its_owner() {
 
 #[test]
 fn a_job_that_a_token_has_changed_stays_delegated() {
-    let mut world = upgraded();
+    let mut world = cell();
     world.submit("root", "shop-web", server(&["8080:80"]));
     let token = create(&mut world, "a", ci("root", Some("shop"), &["ports:6391"])).unwrap();
     assert!(!submit_as(&mut world, &user("ops"), server(&["8081:80"])));

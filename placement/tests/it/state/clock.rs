@@ -19,12 +19,6 @@ fn done(ledger: &mut Ledger, at_ms: u64, command: Command) {
     assert!(is_done(ledger, at_ms, command.clone()), "{command:?}");
 }
 
-fn upgraded() -> Ledger {
-    let mut ledger = cell().ledger;
-    done(&mut ledger, NOW, Command::RaiseLevel { level: LEVEL_2_1 });
-    ledger
-}
-
 /// Does what a placer does that has just started at `now_ms`.
 fn settle(ledger: &mut Ledger, now_ms: u64) {
     if let Some(step) = ledger.due_clock_step(now_ms, 0) {
@@ -52,7 +46,7 @@ fn join(node: u64, digit: &str) -> Command {
 
 #[test]
 fn a_ledger_of_2_0_0_in_the_future_is_corrected_after_the_upgrade() {
-    let mut ledger = cell().ledger;
+    let mut ledger = Ledger { level: 1, ..cell().ledger };
     done(&mut ledger, NOW + YEAR, run("root", "tick", json!({"kind": "batch", "schedule": "* * * * *"})));
     done(&mut ledger, NOW + YEAR, Command::Freeze { for_ms: Some(DAY) });
     assert_eq!(ledger.due_clock_step(NOW, 0), None);
@@ -65,7 +59,7 @@ fn a_ledger_of_2_0_0_in_the_future_is_corrected_after_the_upgrade() {
 
 #[test]
 fn a_correction_revives_only_tokens_that_were_neither_used_nor_revoked() {
-    let mut ledger = upgraded();
+    let mut ledger = cell().ledger;
     for digit in ["a", "b", "c"] {
         done(&mut ledger, NOW, token(digit));
     }
@@ -81,7 +75,7 @@ fn a_correction_revives_only_tokens_that_were_neither_used_nor_revoked() {
 
 #[test]
 fn a_token_from_the_future_lasts_its_lifetime_once() {
-    let mut ledger = upgraded();
+    let mut ledger = cell().ledger;
     done(&mut ledger, NOW + 3 * DAY, token("a"));
     settle(&mut ledger, NOW);
     assert!(is_done(&mut ledger.clone(), NOW + DAY - 1, join(11, "a")));
@@ -93,7 +87,7 @@ fn a_token_from_the_future_lasts_its_lifetime_once() {
 
 #[test]
 fn a_token_survives_clocks_that_are_behind_for_a_while() {
-    let mut ledger = upgraded();
+    let mut ledger = cell().ledger;
     done(&mut ledger, NOW, token("a"));
     settle(&mut ledger, NOW - YEAR);
     assert!(is_done(&mut ledger, NOW - YEAR, join(11, "a")));
@@ -104,7 +98,7 @@ fn a_token_survives_clocks_that_are_behind_for_a_while() {
 
 #[test]
 fn only_an_unused_token_survives_clocks_that_are_first_ahead_and_then_behind() {
-    let mut ledger = upgraded();
+    let mut ledger = cell().ledger;
     done(&mut ledger, NOW, token("a"));
     done(&mut ledger, NOW, token("b"));
     done(&mut ledger, NOW, join(11, "b"));
@@ -117,7 +111,7 @@ fn only_an_unused_token_survives_clocks_that_are_first_ahead_and_then_behind() {
 
 #[test]
 fn ended_jobs_and_tokens_expire_only_when_the_cell_has_run_long_enough() {
-    let mut ledger = upgraded();
+    let mut ledger = cell().ledger;
     let key = job("root", "once");
     done(&mut ledger, NOW, run("root", "once", json!({"kind": "batch"})));
     done(&mut ledger, NOW, Command::Stop { job: key.clone(), index: None });
@@ -136,7 +130,7 @@ fn ended_jobs_and_tokens_expire_only_when_the_cell_has_run_long_enough() {
 
 #[test]
 fn a_forgotten_one_off_job_of_another_job_is_deleted_when_it_expires() {
-    let mut ledger = upgraded();
+    let mut ledger = cell().ledger;
     for (name, labels) in [("forgotten", json!({"one-off-of": "web"})), ("other", json!({}))] {
         done(
             &mut ledger,

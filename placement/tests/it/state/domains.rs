@@ -22,7 +22,7 @@ fn document(name: &str, domain: Value) -> Value {
 }
 
 fn cell() -> Ledger {
-    let mut run = Run::default();
+    let mut run = Run::new();
     run.line("found lab");
     run.ledger
 }
@@ -313,7 +313,6 @@ fn a_checker_is_asked_only_while_it_admits_the_guarded_job() {
     let ledger = &mut cell();
     let port = |ledger: &Ledger| ledger.routes()[0].checker_port.unwrap();
     let guarded = |auth: &str| [("ann/web", json!({"name": "a.org", "auth": auth}))];
-    ledger.level = ledger::level::LEVEL;
     assert_eq!(submit(ledger, &guarded("login/check")), "");
     assert_eq!(port(ledger), Err(ledger::CheckerFault::Missing));
     assert_eq!(submit(ledger, &[("ann/login", json!([]))]), "");

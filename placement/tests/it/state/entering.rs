@@ -106,7 +106,7 @@ fn a_worker_checks_the_running_container_against_the_vouched_rights() {
     let container = world.ledger.jobs[&key].job().unwrap().task.container.clone();
     let enters = [user("ann"), user("bob")].map(|who| {
         let vouched = world.ledger.vouched_rights(&who).unwrap();
-        ledger::Ledger::default().authorize_vouched(&who, &vouched, &key, &container).is_ok()
+        ledger::Ledger::at_newest_level().authorize_vouched(&who, &vouched, &key, &container).is_ok()
     });
     assert_eq!(enters, [true, false]);
 }
@@ -126,7 +126,6 @@ fn a_teammate_of_root_gets_neither_the_keys_of_the_proxy_nor_where_a_link_leads(
 fn the_owner_of_a_domain_has_the_names_below_it_unless_an_admin_delegates_one() {
     let site = |name: &str| json!({"domain": name, "task.ports": ["http"]});
     let mut world = cell();
-    world.ledger.level = ledger::level::LEVEL_2_1;
     for who in ["ann", "bob"] {
         grant(&mut world, who, &["domain:example.org"], &[]);
     }
@@ -151,7 +150,6 @@ fn the_owner_of_a_domain_has_the_names_below_it_unless_an_admin_delegates_one() 
 fn a_public_suffix_does_not_give_its_owner_the_names_below_it() {
     let site = |name: &str| json!({"domain": name, "task.ports": ["http"]});
     let mut world = cell();
-    world.ledger.level = ledger::level::LEVEL_2_1;
     grant(&mut world, "bob", &["domain:*"], &[]);
     world.submit("ann", "uk", site("co.uk"));
     world.submit("ann", "duck", site("duckdns.org"));

@@ -101,9 +101,11 @@ fn sequence() -> impl Strategy<Value = Vec<(u64, Entry)>> {
             node: None,
         })
     });
-    vec((stamp, command()), 1..40).prop_map(|entries| {
+    (vec((stamp, command()), 1..40), prop::bool::weighted(0.9)).prop_map(|(entries, is_new_cell)| {
         let begin = Command::CreateCell { cell: CellId("c0".into()), name: "lab".into(), generation: 1 };
-        let entries = [(None, begin)].into_iter().chain(entries).zip(1..);
+        // The other cells are of 2.0.0, and may finish their upgrade later.
+        let raise = is_new_cell.then_some((None, Command::RaiseLevel { level: ledger::level::LEVEL }));
+        let entries = [(None, begin)].into_iter().chain(raise).chain(entries).zip(1..);
         entries.map(|((request, command), n)| (n * STEP, Entry::new(request, 1000 * n, command))).collect()
     })
 }

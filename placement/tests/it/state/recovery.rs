@@ -25,7 +25,7 @@ fn after(ledger: &Ledger, lines: &str) -> Ledger {
 }
 
 fn cell() -> Ledger {
-    after(&Ledger::default(), CELL)
+    after(&Ledger::at_newest_level(), CELL)
 }
 
 fn recovered(copy: &Ledger, number: u64, by: u64) -> Ledger {
@@ -133,7 +133,7 @@ fn tasks_of_a_lost_job_are_held_until_the_decision_and_those_of_a_deleted_one_en
 
 #[test]
 fn finishing_the_upgrade_removes_the_changes_that_2_0_has_held() {
-    let mut new = recovered(&cell(), 2, 1);
+    let mut new = Ledger { level: 1, ..recovered(&cell(), 2, 1) };
     assert_eq!(report(&mut new, &after(&cell(), "submit ann/late")), ["ann/late created"]);
     new.try_command(0, Command::RaiseLevel { level: ledger::level::LEVEL_2_1 }).unwrap();
     assert!(new.recoveries.held.is_empty());
@@ -186,7 +186,7 @@ fn nodes_are_unheard_until_they_return_or_are_off() {
 
 #[test]
 fn the_formats_of_a_recovery() {
-    let copy = after(&Ledger::default(), "found home; admit 1 n1; admit 2 n2");
+    let copy = after(&Ledger::at_newest_level(), "found home; admit 1 n1; admit 2 n2");
     let mut new = recovered(&copy, 2, 1);
     let held = after(&copy, "admit 3 n3").surplus(NodeId(2), &new).held.remove(0);
     let steps = [

@@ -30,7 +30,7 @@ fn apply(ledger: &mut Ledger, command: Command) {
 }
 
 fn cell(id: &str) -> Ledger {
-    let mut ledger = Ledger::default();
+    let mut ledger = Ledger::at_newest_level();
     apply(&mut ledger, Command::CreateCell { cell: CellId(id.into()), name: id.into(), generation: 1 });
     ledger
 }
@@ -221,7 +221,7 @@ fn fencing_tokens_go_on_above_those_of_the_old_cell_and_of_earlier_restores() {
 fn only_jobs_that_are_created_after_the_upgrade_get_the_short_pause() {
     let plain = || json!({"task": {"volumes": [{"name": "data", "path": "/data"}]}});
     let pause_ms = |ledger: &Ledger, name: &str| ledger.jobs[&job("ann", name)].max_pause_ms();
-    let mut ledger = cell("c");
+    let mut ledger = Ledger { level: 1, ..cell("c") };
     apply(&mut ledger, submission("old", plain()));
     apply(&mut ledger, submission("ended", json!({"kind": "batch"})));
     succeed(&mut ledger, "ended");
@@ -315,12 +315,6 @@ fn a_new_user_inherits_nothing_from_a_removed_user_or_a_former_team() {
     }
 }
 
-fn cell_with_releases(id: &str) -> Ledger {
-    let mut ledger = cell(id);
-    apply(&mut ledger, Command::RaiseLevel { level: LEVEL_2_1 });
-    ledger
-}
-
 /// Begins a release of the stack `shop`, whose only job and whose source depend on `text`.
 fn begin_release(ledger: &mut Ledger, text: &str) {
     let document = json!({"stack": "shop", "task": {"env": {"TEXT": text}}});
@@ -342,18 +336,18 @@ fn history(ledger: &Ledger) -> Vec<(ReleaseState, &str)> {
 fn a_restore_keeps_releases_and_sources_and_leaves_no_release_running() {
     use ReleaseState::{Done, Superseded};
     let shop = job("ann", "shop");
-    let mut old = cell_with_releases("old");
+    let mut old = cell("old");
     begin_release(&mut old, "a");
     apply(&mut old, Command::StepRelease { stack: shop.clone(), release: 1, step: ReleaseStep::Finish });
     let finished = old.clone().without_members(&Default::default());
     begin_release(&mut old, "b");
     let running = old.without_members(&Default::default());
 
-    let mut present = cell_with_releases("new");
+    let mut present = cell("new");
     restore(&finished, &mut present, 2_000);
     assert_eq!(history(&present), [(Done, "a")]);
 
-    let mut present = cell_with_releases("new");
+    let mut present = cell("new");
     let plan = restore(&running, &mut present, 2_000);
     assert!(plan.parts.iter().all(|part| serde_json::to_vec(part).unwrap().len() < 1 << 20));
     assert_eq!(history(&present), [(Done, "a"), (Superseded, "b"), (Done, "b")]);

@@ -122,7 +122,6 @@ fn a_rotation_ends_only_when_each_value_is_sealed_again_and_nothing_else_changes
 #[test]
 fn a_removed_full_node_is_remembered_until_a_later_rotation_ends_or_an_admin_dismisses_it() {
     let mut ledger = three().ledger;
-    ledger.level = ledger::level::LEVEL_2_1;
     let others: Vec<NodeId> =
         ledger.roster.keys().copied().filter(|node| ledger.placer != Some(*node)).collect();
     let late = ledger.member_name(others[1]);

@@ -38,7 +38,7 @@ fn scripts() {
     names.sort();
     assert!(names.len() >= 12, "only {} scripts are there", names.len());
     for name in names {
-        let mut run = Run::default();
+        let mut run = if name == "levels.txt" { Run::continuing(Ledger::default()) } else { Run::new() };
         golden::check(&format!("tests/ledger/{name}"), |line| run.line(line));
     }
 }
@@ -53,6 +53,10 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    pub(crate) fn new() -> Run {
+        Run::continuing(Ledger::at_newest_level())
+    }
+
     pub(crate) fn continuing(ledger: Ledger) -> Run {
         Run { index: ledger.applied, ledger, ..Run::default() }
     }
@@ -402,7 +406,7 @@ fn task(text: &str) -> (JobKey, Option<u32>) {
 /// A job that a later version stored, with keys that this build refuses, is preserved and affects no other job.
 #[test]
 fn a_stored_document_of_a_later_covey_degrades() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     for line in ["found lab", "submit ann/web count=2", "submit ann/etl kind=batch count=2"] {
         run.line(line);
     }
@@ -423,7 +427,7 @@ fn a_stored_document_of_a_later_covey_degrades() {
 
 #[test]
 fn an_index_applied_before_changes_nothing() {
-    let mut run = Run::default();
+    let mut run = Run::new();
     let entry = |command| Entry::new(None, 0, command);
     run.line("found lab");
     run.line("admit 1 h1");

@@ -1,16 +1,10 @@
 //! Sign-in links, browsers and read-only users.
 
-use ledger::{Answer, BROWSER_TTL_MS, Command, LINK_TTL_MS, Role, SignInStep, level::LEVEL_2_1};
+use ledger::{Answer, BROWSER_TTL_MS, Command, LINK_TTL_MS, Role, SignInStep};
 use model::{error::ErrorCode, ids::NodeId};
 
 use super::identity::{cell, grant, may, user};
 use crate::world::World;
-
-fn upgraded() -> World {
-    let mut world = cell();
-    world.ledger.level = LEVEL_2_1;
-    world
-}
 
 fn hash(number: u32) -> String {
     format!("f{number:063x}")
@@ -38,7 +32,7 @@ fn attempt(world: &mut World, at_ms: u64, command: Command) -> Result<Answer, Er
 
 #[test]
 fn a_link_works_once_within_a_day_and_only_for_its_user() {
-    let mut world = upgraded();
+    let mut world = cell();
     world.entry(add("eve", false, false, 1));
     assert_eq!(attempt(&mut world, 0, redeem("ops", 1, 9)), Err(ErrorCode::NotFound));
     assert_eq!(attempt(&mut world, LINK_TTL_MS, redeem("eve", 1, 9)), Err(ErrorCode::NotFound));
@@ -50,7 +44,7 @@ fn a_link_works_once_within_a_day_and_only_for_its_user() {
 
 #[test]
 fn links_and_browsers_are_no_tokens_and_no_logins() {
-    let mut world = upgraded();
+    let mut world = cell();
     world.entry(add("eve", true, false, 1));
     let login = Command::Login { key_hash: hash(9), token_hash: hash(1) };
     let join = Command::Join { node: NodeId(99), name: "new".into(), token_hash: hash(1), addr: None };
@@ -71,7 +65,7 @@ fn links_and_browsers_are_no_tokens_and_no_logins() {
 
 #[test]
 fn adding_a_user_again_changes_no_rights() {
-    let mut world = upgraded();
+    let mut world = cell();
     world.entry(add("eve", false, true, 1));
     assert_eq!(attempt(&mut world, 0, add("eve", true, false, 2)), Err(ErrorCode::Conflict));
     assert_eq!(attempt(&mut world, 0, add("ann", false, true, 2)), Err(ErrorCode::Conflict));
@@ -87,7 +81,7 @@ fn adding_a_user_again_changes_no_rights() {
 
 #[test]
 fn removing_a_user_ends_their_browsers_and_their_link() {
-    let mut world = upgraded();
+    let mut world = cell();
     world.entry(add("eve", false, false, 1));
     grant(&mut world, "eve", &["jobs:ann"], &[]);
     world.entry(redeem("eve", 1, 9));
@@ -104,7 +98,7 @@ fn revoking_a_browser_cancels_the_users_own_link_but_not_that_of_an_admin() {
     let remove_login = Command::RemoveUser { principal: user("ann"), login: Some(hash(9)) };
     for revoke in [sign_out, remove_login] {
         for (maker, survives) in [("ann", false), ("ops", true)] {
-            let mut world = upgraded();
+            let mut world = cell();
             world.entry(link("ann", 1));
             world.entry(redeem("ann", 1, 9));
             world.entry(link("ann", 2));
@@ -117,7 +111,7 @@ fn revoking_a_browser_cancels_the_users_own_link_but_not_that_of_an_admin() {
 
 #[test]
 fn new_browsers_displace_old_ones_but_no_login() {
-    let mut world = upgraded();
+    let mut world = cell();
     for number in 0..120 {
         world.entry(link("ann", 1));
         world.entry(redeem("ann", 1, number));

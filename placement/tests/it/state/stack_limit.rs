@@ -2,7 +2,6 @@
 
 use ledger::{
     Answer, Command, Expect,
-    level::LEVEL_2_1,
     stacks::{CopyStep, NewCopy},
 };
 use model::{ids::Principal, job::document::identity_in};
@@ -20,7 +19,6 @@ const REHEARSAL: &str = "shop-try-0a1b2c";
 /// ann has the stacks `shop` and `blog`.
 fn shop() -> World {
     let mut world = cell();
-    world.ledger.level = LEVEL_2_1;
     world.submit("ann", "shop-web", json!({"stack": "shop"}));
     world.submit("ann", "blog-web", json!({"stack": "blog"}));
     world

@@ -97,9 +97,7 @@ pub(crate) struct Shop(World);
 
 impl Shop {
     fn new() -> Shop {
-        let mut world = cell();
-        world.entry(Command::RaiseLevel { level: LEVEL_2_1 });
-        Shop(world)
+        Shop(cell())
     }
 
     /// The first release has these jobs, and is done.
@@ -714,7 +712,8 @@ fn a_removed_stack_remembers_its_ignored_keys_but_not_its_variables() {
 
 #[test]
 fn finishing_the_upgrade_adopts_the_stacks_and_changes_no_job() {
-    let mut shop = Shop(cell());
+    let mut shop = Shop::new();
+    shop.0.ledger.level = 1;
     shop.apply(Command::submit_all(chain("code:1"))).unwrap();
     for name in ["cache", "api", "web"] {
         shop.pass(name);

@@ -1,6 +1,6 @@
 //! Updates in a stack: members take turns, and an update that takes a service down ends early.
 
-use ledger::{Command, Expect, NodeUse, UpdateState, UpdateVerb, level::LEVEL_2_1};
+use ledger::{Command, Expect, NodeUse, UpdateState, UpdateVerb};
 use model::{ids::NodeId, task::Report};
 use placement::plan::Plan;
 use serde_json::{Value, json};
@@ -27,7 +27,6 @@ fn submit_members(world: &mut World, argument: &str) {
 
 fn members() -> World {
     let mut world = three();
-    world.entry(Command::RaiseLevel { level: LEVEL_2_1 });
     submit_members(&mut world, "1");
     world.settle();
     world
@@ -36,7 +35,6 @@ fn members() -> World {
 /// A cell that records releases, with a service `web` whose first version has passed.
 fn running(keys: Value) -> World {
     let mut world = three();
-    world.entry(Command::RaiseLevel { level: LEVEL_2_1 });
     world.submit("me", "web", keys);
     world.settle();
     world

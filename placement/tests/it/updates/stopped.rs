@@ -1,6 +1,6 @@
 //! A stopped job keeps its versions when it is started.
 
-use ledger::{Command, Expect, Submission, UpdateVerb, level::LEVEL_2_1};
+use ledger::{Command, Expect, Submission, UpdateVerb};
 use serde_json::json;
 
 use super::{control, record, running, submit, versions};
@@ -62,7 +62,6 @@ fn only_a_new_version_stays_unplaced_while_its_dependency_has_no_node() {
 #[test]
 fn a_stopped_job_that_is_run_again_gets_the_next_version_only_if_it_has_changed() {
     let mut world = running(json!({}));
-    world.ledger.level = LEVEL_2_1;
     for (argument, number) in [("a", 2), ("a", 2), ("b", 3)] {
         world.entry(Command::Stop { job: job("me", "web"), index: None });
         world.settle();
@@ -77,7 +76,6 @@ fn a_stopped_job_that_is_run_again_gets_the_next_version_only_if_it_has_changed(
 #[test]
 fn a_job_of_another_kind_continues_the_numbers_but_cannot_roll_back() {
     let mut world = running(json!({}));
-    world.ledger.level = LEVEL_2_1;
     world.entry(Command::Stop { job: job("me", "web"), index: None });
     submit(&mut world, json!({"kind": "batch", "task.command": ["/hello", "once"]}), false).unwrap();
     let numbers: Vec<u64> = record(&world).versions.iter().map(|known| known.version.number).collect();

@@ -36,7 +36,7 @@ impl Cell {
             voters,
             ..Seen::default()
         };
-        let mut cell = Cell { ledger: Ledger::default(), nodes, seen, stuck: BTreeSet::new() };
+        let mut cell = Cell { ledger: Ledger::at_newest_level(), nodes, seen, stuck: BTreeSet::new() };
         cell.apply(Command::CreateCell { cell: old(), name: "lab".into(), generation: 1 });
         all.for_each(|node| cell.apply(Command::Admit { node, name: format!("n{}", node.0) }));
         for name in ["a", "b"] {

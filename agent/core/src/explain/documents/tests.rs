@@ -235,7 +235,7 @@ fn documents_keep_their_form() {
     let tasks = task_rows();
     let nodes = node_rows();
     let id = nodes[0].id;
-    let mut ledger = Ledger::default();
+    let mut ledger = Ledger::at_newest_level();
     ledger.roster.insert(id, Member { draining: true, ..Member::default() });
     let seen = Seen {
         ledger: Arc::new(ledger),

@@ -146,7 +146,7 @@ fn figures(share: &Share) -> (u32, [u64; 3]) {
 }
 
 fn usage(by: UsageBy) -> Usage {
-    Seen::new(cell(), &Ledger::default(), None, 0).usage(by)
+    Seen::new(cell(), &Ledger::at_newest_level(), None, 0).usage(by)
 }
 
 fn shares(by: UsageBy) -> Vec<Share> {
@@ -226,7 +226,7 @@ fn a_task_shows_its_real_limit_and_sums_count_requests() {
     let mut task = report("web", 0, Band::Production, State::Running, [40, 30, 20]);
     task.sizing.automatic = Automatic::all();
     task.sizing.memory_limit_bytes = Some(512 << 20);
-    let top = Seen::new(vec![part(1, vec![task], Vec::new())], &Ledger::default(), None, 0).top();
+    let top = Seen::new(vec![part(1, vec![task], Vec::new())], &Ledger::at_newest_level(), None, 0).top();
     assert_eq!(top.tasks[0].automatic, ["cpu", "memory"]);
     assert_eq!(top.tasks[0].share.limit, Resources::from_iter([(MEMORY, 512 << 20)]));
     assert_eq!(top.cell.total.share.request, Resources::new(40, 40 << 20));

@@ -40,7 +40,7 @@ struct World {
 
 impl World {
     fn new() -> World {
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         let cell = Command::CreateCell { cell: CellId("c".into()), name: "home".into(), generation: 1 };
         ledger.apply(1, &Entry::new(None, 0, cell));
         World {

@@ -53,7 +53,7 @@ fn with(routes: Vec<JobRoute>) -> Domains {
 }
 
 fn apply(domains: &mut Domains, name: &str, step: DomainStep, now: u64) {
-    let mut ledger = Ledger { domains: domains.records.clone(), ..Ledger::default() };
+    let mut ledger = Ledger { domains: domains.records.clone(), ..Ledger::at_newest_level() };
     let cell = Command::CreateCell { cell: CellId("c".into()), name: "lab".into(), generation: 1 };
     ledger.apply(1, &Entry::new(None, now, cell));
     ledger.apply(2, &Entry::new(None, now, Command::Domain(name.into(), step)));
@@ -350,7 +350,7 @@ fn malformed_trusted_proxies_are_refused() {
 
 #[test]
 fn only_a_ready_proxy_with_the_current_routes_serves_a_ledger() {
-    let ledger = Ledger::default();
+    let ledger = Ledger::at_newest_level();
     assert!(Domains { ready_proxies: 1, ..Domains::default() }.serves(&ledger));
     assert!(!Domains::default().serves(&ledger));
     assert!(!with(vec![route("web", "a.org")]).serves(&ledger));

@@ -146,7 +146,7 @@ mod tests {
             current_count: Some(CurrentCount { count: 4, pinned, change: Some(change) }),
             ..JobRecord::default()
         };
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         ledger.jobs.insert(key.clone(), Arc::new(record));
         let mut bounds = ledger.bounds_of("ann");
         bounds.tasks = most_tasks;

@@ -76,7 +76,7 @@ pub(crate) fn config(id: NodeId, capacity: Resources) -> NodeConfig {
         name: format!("n{}", id.0),
         addr: String::new(),
         version: "0".into(),
-        ledger_level: 1,
+        ledger_level: ledger::level::LEVEL,
         labels: BTreeMap::new(),
         capacity,
         images: Default::default(),

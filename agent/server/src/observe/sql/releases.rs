@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_user_sees_only_the_releases_of_owners_whose_jobs_they_may_read() {
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger::at_newest_level();
         for owner in ["ann", "bob"] {
             let mut stack = Stack::default();
             stack.releases.push(Release { kind: ReleaseKind::Rollback { to: 1 }, ..Release::default() });

@@ -12,7 +12,7 @@ fn relayed_cell(closed: &[u64]) -> CellFacts {
         member.network.reach.has_random_ports = id == 3 && closed.contains(&id);
         (NodeId(id), member)
     };
-    facts.ledger = Arc::new(Ledger { roster: (1..=3).map(member).collect(), ..Ledger::default() });
+    facts.ledger = Arc::new(Ledger { roster: (1..=3).map(member).collect(), ..Ledger::at_newest_level() });
     for [from, to] in [[2, 3], [3, 2]] {
         let path = RelayedPath { node: NodeId(to), relay: NodeId(1), rtt_us: Some(24_000) };
         facts.node(from).mesh = Some(MeshDiagnosis { relayed_paths: vec![path], ..MeshDiagnosis::default() });

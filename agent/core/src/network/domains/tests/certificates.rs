@@ -116,7 +116,7 @@ fn a_failed_renewal_does_not_claim_that_https_is_down() {
     run(&mut domains, START, MINUTE, true);
     run(&mut domains, START + 60 * DAY, MINUTE, false);
 
-    let mut ledger = Ledger::default();
+    let mut ledger = Ledger::at_newest_level();
     let cell = Command::CreateCell { cell: CellId("c".into()), name: "lab".into(), generation: 1 };
     ledger.apply(1, &Entry::new(None, START, cell));
     let submit = Command::submit(

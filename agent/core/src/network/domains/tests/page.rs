@@ -9,7 +9,7 @@ const NAME: &str = "covey.a.org";
 
 fn ledger() -> Ledger {
     let cell = ledger::Cell { id: CellId("c".into()), name: "lab".into(), generation: 1 };
-    Ledger { cell: Some(cell), page_domain: Some(NAME.into()), ..Ledger::default() }
+    Ledger { cell: Some(cell), page_domain: Some(NAME.into()), ..Ledger::at_newest_level() }
 }
 
 #[test]

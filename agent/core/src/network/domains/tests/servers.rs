@@ -10,7 +10,7 @@ fn servers_of(domains: &Domains) -> Value {
 
 #[test]
 fn a_task_is_never_a_trusted_proxy() {
-    let mut ledger = Ledger::default();
+    let mut ledger = Ledger::at_newest_level();
     ledger.network.ranges = vec!["10.61.0.0/16".parse().unwrap()];
     let mut domains = with(vec![route("web", "a.org")]);
     domains.task_ranges = Domains::of(&ledger, &ServiceList::default(), CellId("c".into())).task_ranges;
@@ -60,7 +60,7 @@ fn no_job_can_publish_the_port_of_the_certificate_server() {
     let job = JobKey { owner: "ann".into(), name: "web".into() };
     let is_admitted = |port: &str| {
         let document = json!({ "publish": [port] });
-        admission::check_routes(&Ledger::default(), &[(&job, &document)], |_| None).is_ok()
+        admission::check_routes(&Ledger::at_newest_level(), &[(&job, &document)], |_| None).is_ok()
     };
     assert!(!is_admitted("1019:80"));
     assert!(!is_admitted("127.0.0.1:1019:80"));
