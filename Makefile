@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help page build client check-clients dist deb release test-deb test test-programs test-slow test-cgroup-v2 test-firewalls test-vm test-arm week demo book picture plot chart recording bench experiments sim soak fuzz fresh long fmt lint
+.PHONY: help page build client check-clients dist deb release test-deb test test-programs test-slow test-cgroup-v2 test-install test-firewalls test-vm test-arm week demo book picture plot chart recording bench experiments sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -48,6 +48,7 @@ help:
 	  '  make sim [SEEDS=2000]         the simulations and property tests, with many seeds' \
 	  '  make test-slow [NAME=]        the tests that are marked as slow' \
 	  '  make test-cgroup-v2 [NAME=]   the container tests in a virtual machine with cgroup v2' \
+	  '  make test-install             the last commit, as cargo install --git builds it' \
 	  '  make test-firewalls [BINARY=] a service while ufw, firewalld and systemd-networkd are enabled and reloaded' \
 	  '  make test-vm [SCENARIO=]      the main scenarios, with virtual machines as hosts' \
 	  '  make test-deb [AGAIN=1]       the package under systemd; AGAIN also compares it with a second build' \
@@ -163,6 +164,11 @@ test-slow: build test-programs
 test-cgroup-v2: build test-programs
 	@COVEY=$(COVEY) COVEY_HELLO=$(QUICK)/covey-hello test-vms/scripts/on-cgroup-v2 $(NAME)
 
+# Runs cargo in / so that this checkout's configuration does not apply.
+test-install: test-programs
+	cd / && cargo install --git file://$(CURDIR) covey --locked --debug --root $(CACHE)/installed --target-dir $(CACHE)/installed/target
+	@$(AS_ROOT) env COVEY_HELLO=$(QUICK)/covey-hello test-vms/scripts/try-installed $(CACHE)/installed/bin/covey $(QUICK)/covey-lab
+
 # BINARY needs covey-lab in its directory.
 test-firewalls: $(if $(BINARY),,build)
 	$(needs) test
@@ -270,6 +276,7 @@ long:
 	$(MAKE) test-slow
 	$(MAKE) check-clients
 	$(MAKE) test-cgroup-v2
+	$(MAKE) test-install
 	$(MAKE) test-firewalls
 	ROUNDS=10 $(MAKE) test-vm
 	$(MAKE) test-deb AGAIN=1
