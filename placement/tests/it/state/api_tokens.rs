@@ -37,7 +37,7 @@ fn a_token_of_root_is_no_admin_and_admits_nobody() {
     assert_eq!(token.name(), "ci@root");
     assert_eq!(world.ledger.role(&token), Some(Role::User));
     assert_eq!(may(&world, &token, &run("root", "web", json!({"band": "production"}))), "yes");
-    lacks(&world, &token, &run("root", "web", json!({"publish": ["80:80"]})), "host.low_ports");
+    lacks(&world, &token, &run("root", "web", json!({"publish": ["80:80"]})), "ports:80");
     for command in [
         run("ann", "web", json!({})),
         Command::Stop { job: job("root", "covey-proxy"), index: None },

@@ -1,6 +1,8 @@
 //! Bounds of owners, summaries of ended jobs, and the end of credentials.
 
-use ledger::{Answer, Command, Completion, Entry, Expect, NewBounds, Role, Submission};
+use ledger::{
+    Answer, ClockStep, Command, Completion, Entry, Expect, NewBounds, RETENTION_MS, Role, Submission,
+};
 use model::{
     error::{ErrorCode, Refusal},
     ids::{NodeId, Principal},
@@ -15,7 +17,12 @@ fn cell() -> World {
     World::new(&[("n1", 16, 64)])
 }
 
+/// First expires what is old enough by then, as the placer does.
 fn apply(world: &mut World, at_ms: u64, command: Command) -> Result<bool, Refusal> {
+    let due = world.ledger.due_clock_step(at_ms, at_ms.saturating_sub(RETENTION_MS));
+    if let Some(step @ ClockStep::Expire { .. }) = due {
+        world.ledger.try_command(at_ms, Command::Clock(step)).unwrap();
+    }
     match world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, at_ms, command)) {
         Answer::Done { changed, .. } => Ok(changed),
         Answer::Refused(rejection) => Err(rejection.refusal()),
@@ -162,8 +169,7 @@ fn the_nodes_of_a_token_are_known_after_it_has_expired() {
         Command::Join { node: NodeId(7), name: "n7".into(), token_hash: hash.clone(), addr: None },
     )
     .unwrap();
-    apply(&mut world, DAY, token("b", None)).unwrap();
-    assert_eq!(apply(&mut world, DAY, Command::RemoveToken { hash: hash.clone() }), Ok(false));
+    assert_eq!(apply(&mut world, 8 * DAY, Command::RemoveToken { hash: hash.clone() }), Ok(false));
     assert_eq!(world.ledger.nodes_of_token(&hash), [NodeId(7)]);
 }
 
@@ -185,6 +191,8 @@ fn a_production_job_does_not_grow_without_quota_or_right() {
 #[test]
 fn the_formats_of_bounds_and_summaries() {
     let mut world = cell();
+    // The golden file is of covey 2.0.0.
+    world.ledger.level = 1;
     let entry = Entry::new(None, 8 * DAY, bounds(NewBounds { jobs: Some(5), ..NewBounds::default() }));
     apply(&mut world, 1, submit("web", json!({"kind": "batch"}))).unwrap();
     apply(&mut world, 1, stop("web")).unwrap();

@@ -186,7 +186,8 @@ fn nodes_are_unheard_until_they_return_or_are_off() {
 
 #[test]
 fn the_formats_of_a_recovery() {
-    let copy = after(&Ledger::at_newest_level(), "found home; admit 1 n1; admit 2 n2");
+    // The golden file is of covey 2.0.0.
+    let copy = after(&Ledger::default(), "found home; admit 1 n1; admit 2 n2");
     let mut new = recovered(&copy, 2, 1);
     let held = after(&copy, "admit 3 n3").surplus(NodeId(2), &new).held.remove(0);
     let steps = [

@@ -356,7 +356,7 @@ fn a_restore_keeps_releases_and_sources_and_leaves_no_release_running() {
     restore(&running, &mut present, 3_000);
     assert_eq!(history(&present).len(), 3, "a repeated restore adds no release");
 
-    let mut not_upgraded = cell("new");
+    let mut not_upgraded = Ledger { level: 1, ..cell("new") };
     restore(&running, &mut not_upgraded, 2_000);
     assert!(not_upgraded.stacks.is_empty());
 }

@@ -230,7 +230,7 @@ struct Stack(Ledger);
 impl Stack {
     /// Its first version has passed with the value `one`.
     fn new() -> Stack {
-        let mut stack = Stack(cell().ledger);
+        let mut stack = Stack(Ledger { level: 1, ..cell().ledger });
         stack.run(1, "one");
         let version = stack.0.jobs[&job("ann", "app")].version;
         stack.step(UpdateStep::Passed { version });

@@ -76,9 +76,16 @@ fn newest(world: &World, name: &str) -> u64 {
     tasks.filter(|task| task.job == job("me", name)).map(|task| task.version.number).max().unwrap_or(0)
 }
 
+/// Only a cell of 2.0.0 rolls jobs back together. Later ones have releases instead.
+fn with_joint_rollback() -> World {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    world.ledger.level = 1;
+    world
+}
+
 #[test]
 fn several_jobs_start_and_are_updated_one_after_the_other_and_go_back_together() {
-    let mut world = World::new(&[("n1", 4, 4)]);
+    let mut world = with_joint_rollback();
     let jobs = |args: &str| {
         let db = json!({"task.command": ["/hello", args]});
         let web = json!({"after": ["db"], "task.command": ["/hello", args]});
@@ -107,7 +114,7 @@ fn several_jobs_start_and_are_updated_one_after_the_other_and_go_back_together()
 
 #[test]
 fn jobs_also_go_back_together_when_the_old_version_of_one_is_submitted_again() {
-    let mut world = World::new(&[("n1", 4, 4)]);
+    let mut world = with_joint_rollback();
     let db = |args: &str| ("db", json!({"task.command": ["/hello", args]}));
     let web = |args: &str| ("web", json!({"after": ["db"], "task.command": ["/hello", args]}));
     start_all(&mut world, &[web("1"), db("1")]);
