@@ -23,7 +23,7 @@ fn request(call: Call) -> Request {
     Request { protocol: PROTOCOL.into(), principal: Some(who("ann")), id: RequestId("1".into()), call }
 }
 
-fn run(document: serde_json::Value) -> Call {
+fn run(document: Value) -> Call {
     Call::from(calls::RunAll::one(document.into(), None, None))
 }
 
@@ -67,19 +67,19 @@ async fn a_text_that_is_too_long_is_refused_by_name_and_not_kept() {
 /// Small values use far more memory than their text.
 #[tokio::test]
 async fn a_request_of_very_many_small_values_is_refused_before_they_are_made() {
-    let many = serde_json::Value::Array(vec![serde_json::json!({}); 100_000]);
+    let many = Value::Array(vec![json!({}); 100_000]);
     let refusal = read(&impatient(), "ann", run(many)).await.err().unwrap();
     assert_eq!(refusal.code, ErrorCode::Invalid);
     assert!(refusal.message.contains("bytes in memory"), "{}", refusal.message);
     // Within a string, the same characters are not values.
-    let text = serde_json::json!({"env": "{\"}{[,".repeat(10_000)});
+    let text = json!({"env": "{\"}{[,".repeat(10_000)});
     assert!(read(&impatient(), "ann", run(text)).await.is_ok());
 }
 
 #[tokio::test]
 async fn requests_under_way_take_no_more_than_their_share() {
     let intake = impatient();
-    let document = || run(serde_json::json!("a".repeat(1 << 20)));
+    let document = || run(json!("a".repeat(1 << 20)));
     let fill = async |by: &str| {
         let mut held = Vec::new();
         loop {
@@ -170,7 +170,7 @@ async fn all_tasks_of_an_owner_have_one_share_and_leave_him_his() {
 
 #[tokio::test]
 async fn a_client_with_an_unknown_call_learns_the_version_of_the_agent() {
-    let request = serde_json::json!({"protocol": PROTOCOL, "id": "1", "call": {"cell": {"teleport": {}}}});
+    let request = json!({"protocol": PROTOCOL, "id": "1", "call": {"cell": {"teleport": {}}}});
     let mut input = Cursor::new(frame::encode(&request).unwrap());
     let Err(Stopped::Refused(refusal)) = Intake::default().read(&mut input, &who("ann")).await else {
         panic!("the request was not refused");
