@@ -58,7 +58,7 @@ use crate::{
     answer::{CHANGED, UNCHANGED},
     context::Context,
     followed::FOLLOWER_SUFFIX,
-    wording::excerpt,
+    wording::{excerpt, shell_words},
 };
 
 // A job's `allow` may only name owners that exist. Otherwise a typo would admit whoever gets that name later.
@@ -331,8 +331,8 @@ impl Ledger {
         }
         let who = principal.name();
         let hint = match principal.is_api_token() {
-            true => format!("an admin can create a token with --grant {}", rights.join(" --grant ")),
-            false => format!("an admin can grant it: covey user grant {who} {}", rights.join(" ")),
+            true => format!("an admin can create a token with --grant {}", shell_words(rights, " --grant ")),
+            false => format!("an admin can grant it: covey user grant {who} {}", shell_words(rights, " ")),
         };
         let rights = rights.join(" ");
         Refusal::denied(format_args!("`{who}` lacks rights that {what} needs: {rights}"), &hint)
@@ -344,13 +344,16 @@ impl Ledger {
         if task.task().is_none_or(|task| !task.job.name.ends_with(FOLLOWER_SUFFIX)) {
             return format!("its job must list them in `identity`, and `{owner}` must have them");
         }
-        let grants = rights.join(" --grant ");
+        let grants = shell_words(rights, " --grant ");
         let pass_on = format!("repeat `covey stack follow` with all its options, and add --grant {grants}");
         let missing = self.missing_rights(&Principal(owner.into()), rights.iter().cloned());
         if missing.is_empty() {
             return pass_on;
         }
-        format!("an admin must first run `covey user grant {owner} {}`; then {pass_on}", missing.join(" "))
+        format!(
+            "an admin must first run `covey user grant {owner} {}`; then {pass_on}",
+            shell_words(&missing, " ")
+        )
     }
 }
 

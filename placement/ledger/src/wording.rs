@@ -7,6 +7,19 @@ pub(crate) fn excerpt(input: &str) -> String {
     truncate(input.into(), MAX_REFUSAL_BYTES)
 }
 
+/// Quotes a word for a POSIX shell, if it needs that.
+pub fn shell_word(word: &str) -> String {
+    if word.chars().all(|c| c.is_ascii_alphanumeric() || "=./:@_-".contains(c)) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// Joins arguments for a command in a hint. An admin may paste it, and a right can contain any path that a user has chosen.
+pub(crate) fn shell_words<'a>(words: impl IntoIterator<Item = &'a String>, separator: &str) -> String {
+    words.into_iter().map(|word| shell_word(word)).collect::<Vec<_>>().join(separator)
+}
+
 /// Shows a version in a message: its number, and its cell generation if that differs from the other version's.
 pub(crate) fn format_version(version: Version, beside: Version) -> String {
     if version.cell == beside.cell {

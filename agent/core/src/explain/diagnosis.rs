@@ -4,7 +4,7 @@ pub(super) mod checks;
 mod corrections;
 
 use api::documents::why::{Diagnosis, FailureKind, FailureStage, Fix, Why};
-use ledger::{JobRecord, StuckTask, UpdateCause, UpdateState, VersionRecord};
+use ledger::{JobRecord, StuckTask, UpdateCause, UpdateState, VersionRecord, shell_word};
 use model::{
     change::Change,
     ids::{JobKey, Version},
@@ -21,7 +21,7 @@ use model::{
 use placement::{forecast::Forecast, intent::DesiredJob, plan::is_current, why::LimitKill};
 use serde_json::Value;
 
-use self::corrections::{Correction, quoted};
+use self::corrections::Correction;
 use crate::place::TaskRow;
 
 /// The maximum number of different causes for one job.
@@ -439,7 +439,7 @@ fn memory_limit(job: &Job, index: u32) -> Option<u64> {
 
 /// Returns the fixes, best first. `job` is the job's name, if `covey set` can change this image.
 fn pull_fixes(image: &str, failure: &PullFailure, job: Option<&str>) -> Vec<Fix> {
-    let name = quoted(image);
+    let name = shell_word(image);
     let advice = |command: String, text: &str| Fix { command, text: text.to_owned(), cost: ADVICE_COST };
     if folder::is_seed(image) {
         return vec![advice(
@@ -466,7 +466,7 @@ fn pull_fixes(image: &str, failure: &PullFailure, job: Option<&str>) -> Vec<Fix>
             ]
         }
         PullFailure::NeedsLogin { registry } => {
-            let command = format!("covey image login {} --user USER --password-stdin", quoted(registry));
+            let command = format!("covey image login {} --user USER --password-stdin", shell_word(registry));
             vec![Fix { command, text: "log in to the registry".to_owned(), cost: CORRECTION_COST }, load]
         }
         PullFailure::NoSource => vec![load],

@@ -16,7 +16,12 @@ use super::{
     grants::{BAND, MAX_RIGHTS, covered, is_right, reaches_other_owners},
     principals::{MAX_TOKENS, NewToken},
 };
-use crate::{Answer, Ledger, Role, TokenRecord, context::Context, level::LEVEL_2_1, wording::excerpt};
+use crate::{
+    Answer, Ledger, Role, TokenRecord,
+    context::Context,
+    level::LEVEL_2_1,
+    wording::{excerpt, shell_word},
+};
 
 /// The length of a token's id, as `covey cell token ls` shows it.
 const ID_DIGITS: usize = 12;
@@ -158,7 +163,7 @@ impl Ledger {
                 let right = excerpt(right);
                 return Err(Refusal::conflict(
                     format!("the token cannot have `{right}`, because its owner `{owner}` lacks that right"),
-                    &format!("grant it first: covey user grant {owner} {right}"),
+                    &format!("grant it first: covey user grant {owner} {}", shell_word(&right)),
                 ));
             }
         }

@@ -16,7 +16,7 @@ use model::{
 use serde_json::Value;
 
 use super::api_tokens::names_api_token;
-use crate::{JobRecord, Ledger, Role, level::LEVEL_2_1};
+use crate::{JobRecord, Ledger, Role, level::LEVEL_2_1, wording::shell_words};
 
 /// Prefix of the right to serve a domain and all names below it.
 const DOMAIN: &str = "domain:";
@@ -157,12 +157,12 @@ impl Ledger {
     /// Returns a hint with the command that gives a user or a token the `missing` rights.
     fn grant_hint(&self, principal: &Principal, mut missing: BTreeSet<String>) -> String {
         let Some(token) = self.api_token(principal) else {
-            let rights = Vec::from_iter(missing).join(" ");
+            let rights = shell_words(&missing, " ");
             return format!("an admin can grant it: covey user grant {} {rights}", principal.0);
         };
         missing.extend(token.rights.iter().cloned());
         let stack = token.stack.as_ref().map(|stack| format!(" --stack {stack}")).unwrap_or_default();
-        let rights = Vec::from_iter(missing).join(" --grant ");
+        let rights = shell_words(&missing, " --grant ");
         format!(
             "deploy the job once with your own login, or replace the token: \
              covey cell token --role api --name {} --owner {}{stack} --grant {rights}",

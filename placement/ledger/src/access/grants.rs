@@ -13,7 +13,11 @@ use model::{
 };
 
 use super::claims::Claim;
-use crate::{Answer, Ledger, Role, answer::store, wording::excerpt};
+use crate::{
+    Answer, Ledger, Role,
+    answer::store,
+    wording::{excerpt, shell_words},
+};
 
 /// Maximum number of rights of a principal.
 pub const MAX_RIGHTS: usize = 200;
@@ -273,8 +277,8 @@ impl Ledger {
             return Err(self.lacks(principal, &format!("the job {}", job.name), &missing));
         }
         let who = &principal.0;
-        let rights = missing.join(" ");
-        let message = format_args!("`{who}` lacks rights that the job {} needs: {rights}", job.name);
+        let message = format!("`{who}` lacks rights that the job {} needs: {}", job.name, missing.join(" "));
+        let rights = shell_words(&missing, " ");
         let mut hint = format!("an admin can grant it: covey user grant {who} {rights}");
         if missing == [HOST_NETWORK] {
             hint.insert_str(

@@ -255,3 +255,11 @@ fn workers_give_way_before_a_controller_whose_priority_is_one_higher() {
     let workers: BTreeSet<_> = (0..20).map(|index| world.key("ann", "workers", index)).collect();
     assert_eq!(victims.collect::<BTreeSet<_>>(), workers);
 }
+
+#[test]
+fn a_path_in_a_hint_is_one_word_for_the_shell_of_an_admin() {
+    let volumes = json!([{"host": "/opt/ann's files; id", "path": "/data"}]);
+    let command = run("ann", "web", json!({"task.volumes": volumes}));
+    let hint = cell().ledger.authorize(&user("ann"), &command).unwrap_err().hint.unwrap();
+    assert!(hint.ends_with(r"covey user grant ann 'host.path:/opt/ann'\''s files; id'"), "{hint}");
+}

@@ -1,5 +1,6 @@
 //! Changes of a job's definition that remove a symptom, as arguments of `covey set`.
 
+use ledger::shell_word;
 use model::{
     job::{Check, Job, Template},
     resources::MEMORY,
@@ -104,7 +105,7 @@ impl Correction {
             }
             let plain = value.as_str().filter(|_| key == "memory" || key == "image");
             let text = plain.map(str::to_owned).or_else(|| toml(value))?;
-            arguments.push(quoted(&format!("task.{key}={text}")));
+            arguments.push(shell_word(&format!("task.{key}={text}")));
         }
         Some(arguments.join(" ")).filter(|text| text.len() <= MAX_ARGUMENTS_BYTES)
     }
@@ -131,14 +132,6 @@ fn toml(value: &Value) -> Option<String> {
         }
         _ => Some(value.to_string()),
     }
-}
-
-/// Quotes a word for a POSIX shell, if it needs that.
-pub(super) fn quoted(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_alphanumeric() || "=./:@_-".contains(c)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
