@@ -91,8 +91,6 @@ fn load_files(input: &Input, disk: &dyn Disk, is_lenient: bool) -> Result<(Node,
     for (name, value) in &input.stored {
         values.entry(name.clone()).or_insert_with(|| value.clone());
     }
-    let is_given = |name: &str| input.variables.contains_key(name) || name == PROJECT_NAME;
-    let defaults = values.keys().filter(|name| !is_given(name)).cloned().collect();
     values.append(&mut loader.variables.values);
     values.extend(input.overrides.clone());
     values.extend(input.stack.iter().map(|name| (PROJECT_NAME.into(), name.to_lowercase())));
@@ -113,7 +111,6 @@ fn load_files(input: &Input, disk: &dyn Disk, is_lenient: bool) -> Result<(Node,
         // The files may use the name as a variable, so they are read again with it.
         return load_files(&Input { stack: Some(name.into()), ..input.clone() }, disk, is_lenient);
     }
-    loader.variables.defaults = defaults;
     Ok((all, loader.variables))
 }
 

@@ -42,8 +42,8 @@ impl MissingVariable {
 #[derive(Debug, Default)]
 pub(crate) struct Variables {
     pub(crate) values: BTreeMap<String, String>,
-    /// The names whose values come from `.env` or `--env-file`, once the Compose files are read.
-    pub(crate) defaults: BTreeSet<String>,
+    /// The `environment` of the service whose `env_file`s are being read.
+    pub(crate) of_service: BTreeMap<String, String>,
     /// One warning for each variable that is used but not set.
     pub(crate) warnings: Vec<Message>,
     /// The variables that were used without a value or a default.
@@ -61,7 +61,7 @@ pub(crate) struct Variables {
     filled_bytes: usize,
 }
 
-/// Fallback variables. They apply to names that `Variables` lacks or has only a default for.
+/// Fallback variables. They apply to names that `Variables` lacks.
 type More = BTreeMap<String, String>;
 
 /// A text after substitution.
@@ -155,9 +155,7 @@ impl Variables {
     /// Evaluates one reference. `inside` is the text between the braces, such as `NAME` or `NAME:-DEFAULT`.
     fn value(&mut self, inside: &str, at: &Place, more: &More, depth: usize) -> Result<Expanded> {
         let (name, operation) = inside.split_at(name_length(inside));
-        let outer = self.get(name);
-        let own = more.get(name);
-        let value = if self.defaults.contains(name) { own.or(outer) } else { outer.or(own) }.cloned();
+        let value = self.get(name).or(self.of_service.get(name)).or(more.get(name)).cloned();
         let (value, rest) = match operation.strip_prefix(':') {
             Some(rest) => (value.filter(|value| !value.is_empty()), rest),
             None => (value, operation),

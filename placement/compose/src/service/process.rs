@@ -69,8 +69,9 @@ impl Service<'_> {
         let own = service.get("environment").map(|node| pairs(node, &project.variables)).transpose()?;
         let own = own.unwrap_or_default();
         // The lines of an `env_file` may refer to these.
-        let mut values: BTreeMap<String, String> =
+        project.variables.of_service =
             own.iter().map(|(name, value, _)| ((*name).to_owned(), value.clone())).collect();
+        let mut values = BTreeMap::new();
         for item in service.items_of("env_file")? {
             let path = item.at.resolve(item.get("path").unwrap_or(item).text()?);
             if item.flag_of("required")? == Some(false) && !project.disk.has_file(&path, Content::Variables) {

@@ -26,14 +26,14 @@ fn a_file_of_variables_uses_its_own_values_and_then_those_of_earlier_files() {
 }
 
 #[test]
-fn an_env_file_overrides_the_file_of_the_project_but_not_the_environment() {
+fn a_line_of_an_env_file_prefers_the_project_then_the_service_then_earlier_lines() {
     let stack = stack(&[
-        ("c.yaml", &one("env_file: [1.env, 2.env]")),
-        (".env", "HOST=a\nDB=d\nSET=2\n"),
-        ("1.env", "HOST=b\nSET=3\n"),
-        ("2.env", "URL=$HOST/$DB/$SET\n"),
+        ("c.yaml", &one("env_file: [1.env, 2.env], environment: [HOST=own, USER=own]")),
+        (".env", "HOST=a\nSET=2\n"),
+        ("1.env", "HOST=b\nSET=3\nUSER=b\nDB=b\n"),
+        ("2.env", "URL=$SET/$HOST/$USER/$DB\n"),
     ]);
-    assert_eq!(job(&stack, "shop-a")["task"]["env"]["URL"], "b/d/1");
+    assert_eq!(job(&stack, "shop-a")["task"]["env"]["URL"], "1/a/own/b");
 }
 
 #[test]
