@@ -21,10 +21,13 @@ use crate::{
 };
 
 /// The newest level that this version knows.
-pub const LEVEL: u32 = LEVEL_2_1;
+pub const LEVEL: u32 = LEVEL_2_2;
 
 /// The level of the entries and rules that covey 2.1 has added.
 pub const LEVEL_2_1: u32 = 2;
+
+/// The level of the entries and rules that covey 2.2 has added.
+pub const LEVEL_2_2: u32 = 3;
 
 /// A level that no released binary knows. Tests of upgrades write it into the build stamp of a copy of the binary.
 pub const TEST_LEVEL: u32 = LEVEL + 1;

@@ -192,6 +192,8 @@ fn host_kind(volume: &Volume) -> BindKind {
 fn named_volume_kind(volume: &Volume) -> BindKind {
     match &volume.subpath {
         Some(subpath) => BindKind::VolumePart { subpath: subpath.into(), read_only: volume.read_only },
+        // A part is never filled from the image.
+        None if volume.no_copy => BindKind::VolumePart { subpath: ".".into(), read_only: volume.read_only },
         None if volume.read_only => BindKind::VolumeReadOnly,
         None => BindKind::Volume,
     }

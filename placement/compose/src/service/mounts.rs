@@ -24,7 +24,7 @@ const ON_EVERY_NODE: [&str; 5] = ["/etc/localtime", "/etc/timezone", "/etc/machi
 const FILE_ENDINGS: &str =
     "cfg cnf conf config crt env html ini json key log pem properties sh sql toml txt xml yaml yml";
 /// The options of the short syntax that need no note. Docker on Linux ignores the last three too.
-const SILENT_OPTIONS: [&str; 5] = ["ro", "rw", "cached", "delegated", "consistent"];
+const SILENT_OPTIONS: [&str; 6] = ["ro", "rw", "nocopy", "cached", "delegated", "consistent"];
 
 /// An item of `volumes`.
 struct Mount<'a> {
@@ -35,6 +35,8 @@ struct Mount<'a> {
     /// Where the source is on the client, unless it is a volume or a path of the node.
     client_path: Option<PathBuf>,
     read_only: bool,
+    /// Whether an empty volume stays empty, instead of getting the image's files.
+    no_copy: bool,
     /// The part of a named volume that is mounted.
     subpath: Option<&'a str>,
     at: &'a Place,
@@ -49,6 +51,7 @@ impl<'a> Mount<'a> {
             let is_path = item.text_of("type")? == Some("bind");
             let subpath =
                 item.get("volume").and_then(|options| options.get("subpath")).map(Node::text).transpose()?;
+            let no_copy = item.get("volume").map(|options| options.flag_of("nocopy")).transpose()?.flatten();
             return Ok(Mount {
                 source,
                 target,
@@ -58,6 +61,7 @@ impl<'a> Mount<'a> {
                     .filter(|_| is_path)
                     .and_then(|node| client_path(source?, node)),
                 read_only: item.flag_of("read_only")? == Some(true),
+                no_copy: no_copy == Some(true),
                 subpath: subpath.filter(|path| !path.is_empty()),
                 at,
             });
@@ -78,6 +82,7 @@ impl<'a> Mount<'a> {
             is_path,
             client_path: source.filter(|_| is_path).and_then(|path| client_path(path, item)),
             read_only: options.split(',').any(|option| option == "ro"),
+            no_copy: options.split(',').any(|option| option == "nocopy"),
             subpath: None,
             at,
         })
@@ -88,7 +93,7 @@ impl<'a> Mount<'a> {
         let known = ["type", "source", "target", "read_only", "consistency", "bind", "volume"];
         project.note_unknown_keys("volumes", item, &known)?;
         if let Some(options) = item.get("volume") {
-            project.note_unknown_keys("volumes.volume", options, &["subpath"])?;
+            project.note_unknown_keys("volumes.volume", options, &["subpath", "nocopy"])?;
         }
         let Some(options) = item.get("bind") else { return Ok(()) };
         let is_created = !self.read_only || self.client_path.is_some();
@@ -340,6 +345,9 @@ impl Service<'_> {
         }
         if mount.read_only {
             volume["read_only"] = true.into();
+        }
+        if mount.no_copy {
+            volume["no_copy"] = true.into();
         }
         self.push(&["task", "volumes"], volume, mount.at);
         if !is_first_mount || is_mirrored {

@@ -52,6 +52,14 @@ fn an_nfs_share_is_recognised_in_its_usual_spellings() {
 }
 
 #[test]
+fn nocopy_keeps_a_volume_empty() {
+    for item in ["'v:/a:nocopy'", "{ type: volume, source: v, target: /a, volume: { nocopy: true } }"] {
+        assert_eq!(mounts(item, "{}").unwrap()[0]["no_copy"], true);
+    }
+    assert!(mounts("'v:/a'", "{}").unwrap()[0]["no_copy"].is_null());
+}
+
+#[test]
 fn a_service_may_mount_a_subpath_of_a_volume() {
     let item = "{ type: volume, source: v, target: /a, volume: { subpath: b/c } }";
     assert_eq!(mounts(item, "{}").unwrap()[0]["subpath"], "b/c");

@@ -324,6 +324,8 @@ pub struct Volume {
     pub per_task: bool,
     /// The directory in a named volume that is mounted instead of the whole volume.
     pub subpath: Option<String>,
+    /// Whether an empty named volume stays empty, instead of getting the image's files.
+    pub no_copy: bool,
     /// The most that a named volume may hold, in bytes.
     pub size: Option<u64>,
     /// Whether a named volume has `copies = 2`. That mirrors the task's other named volumes too.

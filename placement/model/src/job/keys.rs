@@ -556,6 +556,8 @@ pub(super) static VOLUME: Keys = task_subtable(&[
         "With `host`: the task does not start if the path has a symbolic link. Required in jobs that a task submits.",
     ),
     key("read_only", Form::Flag, "With `name` or `nfs`: mounts the volume read-only."),
+    key("no_copy", Form::Flag, "With `name`: an empty volume does not get the files that the image has at `path`.")
+        .since_level(3),
     key(
         "subpath",
         Form::Text,

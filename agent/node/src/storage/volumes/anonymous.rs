@@ -206,6 +206,7 @@ mod tests {
             stay: false,
             as_root: false,
             no_links: false,
+            no_copy: false,
             read_only: false,
             of_stack: false,
             per_task: false,

@@ -48,7 +48,7 @@ fn every_key_is_classified() {
         &VOLUME,
         &["copies", "host", "write", "stay", "as_root", "no_links", "nfs", "options", "many_writers"],
         "",
-        "path name size of_stack per_task on_node_loss shared tmpfs image read_only subpath",
+        "path name size of_stack per_task on_node_loss shared tmpfs image read_only subpath no_copy",
     );
 }
 

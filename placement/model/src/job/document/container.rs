@@ -200,6 +200,7 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             no_links: flag("no_links")?,
             of_stack: flag("of_stack")?,
             per_task: flag("per_task")?,
+            no_copy: flag("no_copy")?,
             subpath: table.get("subpath").map(|f| relative(&f)).transpose()?,
             size,
             on_node_loss: table.get("on_node_loss").map_or(Ok(OnNodeLoss::Wait), |f| f.one_of(&policies))?,
@@ -228,7 +229,7 @@ fn refuse_keys_of_other_sources(table: &Table<'_>, source: &Source) -> Result<()
     }
     if !matches!(source, Source::Name(_)) {
         refuse(
-            &["subpath", "size", "copies", "of_stack", "per_task"],
+            &["subpath", "no_copy", "size", "copies", "of_stack", "per_task"],
             "only a volume with a `name` can have this key",
         )?;
         refuse(&["on_node_loss"], "it is for a volume with a `name`, whose data stays on one node")?;
