@@ -336,6 +336,9 @@ impl DesiredJob {
             Err(_) => Verdict::Unmanaged("its job's document cannot be read"),
             Ok(job) if job.kind == Kind::System => self.verdict_on_node(index),
             Ok(job) if index >= job.count => Verdict::Unwanted("its job was scaled down"),
+            Ok(_) if record.held_indexes.contains(&index) => {
+                Verdict::Unwanted("its volumes are being restored")
+            }
             Ok(_) if record.stopped_indexes.contains(&index) => Verdict::Unwanted("it was stopped by a user"),
             Ok(_) => Verdict::Wanted,
         }

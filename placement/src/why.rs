@@ -377,6 +377,9 @@ fn index_obstacles(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
                 wanted.record.count()
             ));
         }
+        Verdict::Unwanted(_) if wanted.record.held_indexes.contains(&index) => {
+            return everywhere(format!("index {index} is stopped until its volumes are restored"));
+        }
         Verdict::Unwanted(_) => return everywhere(format!("index {index} was stopped by a user")),
         Verdict::Unmanaged(_) => return Vec::new(),
         Verdict::Wanted => {}

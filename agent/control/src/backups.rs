@@ -4,6 +4,7 @@
 //! - `step` performs one step on this node, in a process that `process` runs.
 //! - `dump` runs a job's dump command for such a step.
 //! - `filling` puts the data of one task into the volumes of another.
+//! - `restoring` checks a restore, and later carries out its parts.
 //! - `owned` selects the backups that a user may list and restore.
 //! - `fetch` lists and streams the files of a backup.
 //! - `store` obtains the store's credentials.
@@ -20,6 +21,7 @@ pub mod filling;
 pub mod moving;
 pub mod owned;
 mod process;
+pub mod restoring;
 pub(crate) mod schedule;
 pub mod snapshots;
 pub mod step;
@@ -50,22 +52,28 @@ use model::{
     ids::NodeId,
     volume::{STAY_VOLUME, VolumeKey},
 };
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 use wire::{
     backups::{BackupRequest, BackupResponse},
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::{PeerRequest, PeerResponse, VolumeList, VolumeSelector},
 };
 
 use self::moving::UserCalls;
 use crate::{
     errors::{blocking, failed, no_quorum},
     survey::Surveyor,
-    volumes::LocalVolumes,
+    volumes::{LocalVolumes, find_or_remove_local},
 };
 
 /// How often long-running work sends a heartbeat. It counts as lost after `SILENCE_TIMEOUT` without one.
 pub const WORKING_INTERVAL: Duration = Duration::from_secs(2);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a restore or a live copy waits for other work on the same volumes.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(300);
+const CLAIM_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Backs up, restores and moves the volumes of this node, and stores snapshots of the cell.
 pub struct Backups {
@@ -138,6 +146,28 @@ impl Backups {
         }
         let message = "another backup, restore or move of it has not ended";
         Err(Refusal::conflict(message, "repeat the command later"))
+    }
+
+    /// Like `claim`, but waits for the work that has the claim.
+    async fn wait_for_claim(&self, what: &str) -> Result<Claim, Refusal> {
+        let deadline = Instant::now() + CLAIM_TIMEOUT;
+        loop {
+            let claim = self.claim(what);
+            if claim.is_ok() || Instant::now() >= deadline {
+                return claim;
+            }
+            sleep(CLAIM_INTERVAL).await;
+        }
+    }
+
+    /// Finds volumes on this node, and deletes them with `remove`. A move would install them on another node afterwards, so they
+    /// count as in use while any work has their claim.
+    pub async fn find_or_remove(&self, of: &VolumeSelector, remove: bool) -> Result<VolumeList, Refusal> {
+        let key = VolumeKey { job: of.job.clone(), index: of.index };
+        let claim = self.claim(&step::repository(&key));
+        let claim = claim.map_err(|why| Refusal { code: ErrorCode::VolumeInUse, ..why })?;
+        let _claim = remove.then_some(claim);
+        find_or_remove_local(&self.local_volumes, of, remove).await
     }
 }
 

@@ -18,21 +18,21 @@ use wire::peer_request::{VolumeList, VolumeSelector};
 use crate::errors::{failed, invalid};
 
 /// This node's volumes, and the components that know whether a task uses them.
-pub struct LocalVolumes {
-    pub cell: Cell,
+pub(crate) struct LocalVolumes {
+    cell: Cell,
     node: NodeHandle,
     containers: Arc<Containers>,
 }
 
 impl LocalVolumes {
     /// Creates a handle to the volumes that `containers` mount.
-    pub fn new(handles: &Handles, containers: Arc<Containers>) -> Self {
+    pub(crate) fn new(handles: &Handles, containers: Arc<Containers>) -> Self {
         LocalVolumes { cell: handles.cell.clone(), node: handles.node.clone(), containers }
     }
 }
 
 /// Finds the volumes on this node. With `remove`, removes them and returns the removed ones.
-pub async fn find_or_remove_local(
+pub(crate) async fn find_or_remove_local(
     local_volumes: &LocalVolumes,
     of: &VolumeSelector,
     remove: bool,

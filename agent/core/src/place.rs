@@ -6,8 +6,8 @@
 //!
 //! - `session` applies the nodes' reports, and `link` and `timeouts` decide when a silent node is gone.
 //! - `instruct` executes a plan. `brake` limits replacements, and `rebalance` starts moves to returned nodes.
-//! - `strict` (leases of strict singletons), `workers`, `storage`, `resources`, `releases`, `schedules`, `freeze` and
-//!   `services` each keep one more thing up to date.
+//! - `strict` (leases of strict singletons), `workers`, `storage`, `resources`, `releases`, `operations`, `schedules`,
+//!   `freeze` and `services` each keep one more thing up to date.
 //! - `status`, `jobs` and `preview` serve user queries. `leaderless` does so while no placer is active.
 //! - `lease` decides when this node is the placer, which needs an applied activation and a recent quorum
 //!   (PROTOCOL activation, placer-lease). The agent sends `Activated` and `Deposed` accordingly, and other
@@ -23,6 +23,7 @@ pub mod lease;
 mod link;
 pub mod node_liveness;
 mod node_times;
+mod operations;
 mod preview;
 mod rebalance;
 mod release_events;
@@ -202,6 +203,7 @@ struct Active {
     services: services::Sharing,
     schedules: schedules::Schedules,
     releases: releases::ReleaseReviews,
+    operations: operations::OperationReviews,
     losses: brake::Losses,
     returns: rebalance::Returns,
     singletons: strict::Singletons,
@@ -340,6 +342,8 @@ impl PlacerCore {
         active.review_sizes(now);
         // A release is judged by its tasks, whose copies and obstacles the plan has found.
         active.review_releases(now, needs_plan || effect == Effect::Shown);
+        // An operation waits for the copies that the plan has stopped.
+        active.review_operations(now, needs_plan || effect == Effect::Shown);
         // The plan says which jobs are balanced.
         active.mark_rebalancing(now);
         // The service list reflects the plan's stops and pending tasks.

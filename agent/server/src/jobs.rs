@@ -9,7 +9,7 @@ pub(crate) mod locate;
 pub(crate) mod route_secrets;
 mod secrets;
 pub(crate) mod sources;
-mod start;
+pub(crate) mod start;
 pub(crate) mod submit;
 mod watch;
 
@@ -254,7 +254,7 @@ impl ChangeHandler for calls::StartAll {
         let owner = context::owner_of(&cx.stamp, self.owner.as_ref())?;
         let keys: Vec<JobKey> =
             self.names.iter().map(|name| JobKey { owner: owner.clone(), name: name.clone() }).collect();
-        Ok(StartedAll { items: start::jobs(cx, &keys).await? })
+        Ok(StartedAll { items: start::jobs(cx, &keys, true).await? })
     }
 }
 

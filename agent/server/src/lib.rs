@@ -10,8 +10,8 @@
 //!    the handles of [`Common`], and the one component that it names as its `State`.
 //! 3. [`request`] has what all features share, including authorization and the handler traits.
 //!
-//! Apart from its listeners, the removal of copies and following `tags`, this crate runs no background loops; those are in [`agent_control`]. It does not
-//! know how the agent starts or exits, or what a user typed.
+//! Apart from its listeners, the removal of copies, `operations` and following `tags`, this crate runs no background loops; those
+//! are in [`agent_control`]. It does not know how the agent starts or exits, or what a user typed.
 
 mod access;
 mod alerts;
@@ -26,6 +26,7 @@ mod jobs;
 pub mod listeners;
 pub mod nodes;
 mod observe;
+mod operations;
 pub mod request;
 mod stacks;
 pub mod start;

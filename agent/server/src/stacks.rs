@@ -29,6 +29,7 @@ use model::{
 use crate::{
     following,
     jobs::sources::words::reword_statuses,
+    operations,
     request::{
         context::Context,
         encoded::Encoded,
@@ -65,11 +66,13 @@ impl Members {
     }
 
     fn without_release(self, ledger: &Ledger, key: &StackKey) -> StackDetails {
+        let open = ledger.operations_on_stack(key);
         StackDetails {
             name: key.name.clone(),
             owner: key.owner.clone(),
             git: following::shown(ledger, key),
             jobs: self.jobs,
+            operations: open.map(|(id, operation)| operations::describe(ledger, id, operation)).collect(),
             ..StackDetails::default()
         }
     }
@@ -84,9 +87,13 @@ impl Members {
     ) -> Result<StackDetails, Refusal> {
         let mut waiting = self.waiting.clone();
         let details = self.without_release(&seen.ledger, key);
-        let is_followed = details.git.following.is_some();
-        let stack = match readable_stack(&seen.ledger, reader, key) {
-            Err(why) if why.code == ErrorCode::NotFound && is_followed && number.is_none() => {
+        let found = readable_stack(&seen.ledger, reader, key).and_then(|stack| match number {
+            None if stack.latest().is_none() => Err(no_stack(key)),
+            _ => Ok(stack),
+        });
+        let is_in_use = details.git.following.is_some() || !details.operations.is_empty();
+        let stack = match found {
+            Err(why) if why.code == ErrorCode::NotFound && is_in_use && number.is_none() => {
                 return Ok(details);
             }
             stack => stack?,
@@ -224,14 +231,16 @@ fn readable_stack<'a>(ledger: &'a Ledger, reader: &Principal, key: &StackKey) ->
     }
     match ledger.stacks.get(key).filter(|stack| !stack.releases.is_empty()) {
         Some(stack) => Ok(stack),
-        None if ledger.has_releases() => {
-            Err(Refusal::not_found(format!("there is no stack {key}"), "`covey stack ls` lists the stacks"))
-        }
+        None if ledger.has_releases() => Err(no_stack(key)),
         None => Err(Refusal::conflict(
             "the cell records no releases until its upgrade is finished",
             "`covey cell upgrade` shows the state of the upgrade",
         )),
     }
+}
+
+fn no_stack(key: &StackKey) -> Refusal {
+    Refusal::not_found(format!("there is no stack {key}"), "`covey stack ls` lists the stacks")
 }
 
 fn no_release(seen: &Seen, key: &StackKey) -> Refusal {

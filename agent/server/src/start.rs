@@ -10,6 +10,7 @@ use crate::{
     dispatch::state::Server,
     https::Port,
     listeners::{http, socket, task_socket},
+    operations::drive,
     tags::Tags,
 };
 
@@ -25,8 +26,9 @@ pub fn start(
     }
     let shared = server.clone();
     supervisor.spawn("removal of copies", async move {
-        removal::run(&shared.common, &shared.local_volumes, &shared.images).await
+        removal::run(&shared.common, &shared.control.backups, &shared.images).await
     });
+    supervisor.spawn("operations", drive::run(server.common.clone(), server.control.backups.clone()));
     let tags = Tags {
         common: server.common.clone(),
         images: server.images.clone(),

@@ -32,13 +32,13 @@ pub(crate) async fn submit(common: &Common, by: &Principal, call: impl ChangeHan
 pub(crate) fn on_behalf<'a>(common: &'a Common, by: &Principal, call: Call) -> Result<Context<'a>, Refusal> {
     let unique = format!("{} {} {call:?}", common.cell.me(), clock::now().wall_ms);
     let id = RequestId(api::hex(&digest(&SHA256, unique.as_bytes()).as_ref()[..16]));
-    let request = Request { protocol: PROTOCOL.into(), principal: Some(by.clone()), id, call };
+    let request = Request::new(Some(by.clone()), id, call);
     let stamp = admit(&request, common.cell.me())?;
     Ok(Context::new(common, request, stamp))
 }
 
 use agent_control::backups::moving::UserCalls;
-use api::{Call, PROTOCOL, Request, calls, documents::node::Node};
+use api::{Call, Request, calls, documents::node::Node};
 use futures_util::future::BoxFuture;
 use host::clock;
 use model::{

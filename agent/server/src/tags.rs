@@ -169,7 +169,7 @@ impl Tags {
         let by = &cx.stamp.principal;
         for submission in &new.jobs {
             let job = &submission.job;
-            let record = ledger.jobs.get(job).filter(|it| it.stored().has_backup() && !it.is_ended());
+            let record = ledger.jobs.get(job).filter(|it| it.stored().has_backup() && !it.is_finished());
             let Some(record) = record else { continue };
             ledger.authorize_entry(by, job)?;
             for index in 0..record.count().max(1) {
@@ -187,9 +187,10 @@ impl Tags {
     }
 }
 
-/// Returns the stacks in which a running job has `pull_every`.
+/// Returns the stacks in which a job has `pull_every`.
 fn following_stacks(ledger: &Ledger) -> BTreeSet<StackKey> {
-    let jobs = ledger.jobs.iter().filter(|(_, it)| it.stored().pull_every_ms().is_some() && !it.is_ended());
+    let jobs =
+        ledger.jobs.iter().filter(|(_, it)| it.stored().pull_every_ms().is_some() && !it.is_finished());
     jobs.filter_map(|(job, _)| ledger.stack_of(job)).collect()
 }
 

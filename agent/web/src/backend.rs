@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
 use api::{
-    Call, PROTOCOL, Reply, Request,
+    Call, Reply, Request,
     access::{Audited, Need},
 };
 use axum::body::Bytes;
@@ -160,6 +160,8 @@ pub(crate) struct Client {
     pub(crate) has_read_only_token: bool,
     /// Whether the request came from the network.
     pub(crate) is_remote: bool,
+    /// Whether the request has the header `Covey-Confirm`.
+    pub(crate) has_confirmed: bool,
 }
 
 impl Client {
@@ -220,7 +222,7 @@ impl Client {
         }
         let prefix = if self.is_page() { PAGE_ID_PREFIX } else { "" };
         let id = RequestId(format!("{prefix}{}", id.map_or_else(random, Ok)?));
-        Ok(Request { protocol: PROTOCOL.into(), principal: None, id, call })
+        Ok(Request { confirmed: self.has_confirmed, ..Request::new(None, id, call) })
     }
 
     /// Starts a call. A random request id is generated if `id` is `None`.

@@ -26,7 +26,13 @@ pub(crate) const STATUSES: [(StatusCode, &[ErrorCode]); 11] = [
     (StatusCode::METHOD_NOT_ALLOWED, &[ErrorCode::WrongMethod]),
     (
         StatusCode::CONFLICT,
-        &[ErrorCode::Conflict, ErrorCode::Removed, ErrorCode::HasMajority, ErrorCode::LongPause],
+        &[
+            ErrorCode::Conflict,
+            ErrorCode::Unconfirmed,
+            ErrorCode::Removed,
+            ErrorCode::HasMajority,
+            ErrorCode::LongPause,
+        ],
     ),
     (StatusCode::PAYLOAD_TOO_LARGE, &[ErrorCode::TooLarge]),
     (StatusCode::UNPROCESSABLE_ENTITY, &[ErrorCode::Failed, ErrorCode::Unsupported]),

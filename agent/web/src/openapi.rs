@@ -80,6 +80,10 @@ fn request(route: &Route, inputs: &mut SchemaGenerator) -> Value {
         let about = "A change that is repeated with the same value takes effect once.";
         parameters
             .push(json!({"name": "Idempotency-Key", "in": "header", "description": about, "schema": schema}));
+        let schema = json!({"type": "string", "enum": ["yes"]});
+        let about = "Accepts what the cell has asked about with the error `unconfirmed`.";
+        parameters
+            .push(json!({"name": "Covey-Confirm", "in": "header", "description": about, "schema": schema}));
     }
     let words = route.path.trim_start_matches("/v1").replace(['{', '}'], "").replace('/', "_");
     let id = route.method.as_str().to_lowercase() + &words;

@@ -360,7 +360,14 @@ impl Context {
 
     /// Makes a call whose response consists of a single document.
     pub(crate) async fn document(&self, call: Call) -> Result<Value, Refusal> {
-        document(&self.client, call, self.id.clone()).await
+        let mut replies = self.client.send(call, self.id.clone(), false).await?;
+        let mut document = Value::Null;
+        while let Some(reply) = replies.next().await? {
+            if let Reply::Item(item) = reply {
+                document = item;
+            }
+        }
+        Ok(document)
     }
 
     /// Makes a call, and decodes its response.
@@ -368,30 +375,10 @@ impl Context {
         &self,
         call: C,
     ) -> Result<C::Response, Refusal> {
-        ask(&self.client, call, self.id.clone()).await
+        let document = self.document(call.into()).await?;
+        serde_json::from_value(document)
+            .map_err(|why| internal(format!("cannot parse the agent's response: {why}")))
     }
-}
-
-async fn document(client: &Client, call: Call, id: Option<String>) -> Result<Value, Refusal> {
-    let mut replies = client.send(call, id, false).await?;
-    let mut document = Value::Null;
-    while let Some(reply) = replies.next().await? {
-        if let Reply::Item(item) = reply {
-            document = item;
-        }
-    }
-    Ok(document)
-}
-
-/// Like [`Context::ask`], with a request id that the caller chooses.
-pub(crate) async fn ask<C: Declaration<Response: DeserializeOwned>>(
-    client: &Client,
-    call: C,
-    id: Option<String>,
-) -> Result<C::Response, Refusal> {
-    let document = document(client, call.into(), id).await?;
-    serde_json::from_value(document)
-        .map_err(|why| internal(format!("cannot parse the agent's response: {why}")))
 }
 
 impl FieldSource for Context {

@@ -162,6 +162,7 @@ async fn handle(shared: Arc<Shared>, route: &'static Route, request: Request) ->
     let target = head.uri.path_and_query().map_or("", |all| all.as_str());
     let id = header(&head.headers, "idempotency-key").map(|key| request_id(key, &head.method, target, &body));
     let mut context = route.context(client, target, body)?;
+    context.client.has_confirmed = header(&head.headers, "covey-confirm") == Some("yes");
     context.id = id.transpose()?.filter(|_| !route.makes_secrets);
     match route.format {
         Format::Terminal => return Ok(terminal::respond(context, head).await?),
@@ -230,6 +231,7 @@ impl Shared {
                 browser: None,
                 has_read_only_token: false,
                 is_remote: false,
+                has_confirmed: false,
             });
         }
         if matches!(self.place, Place::Socket) {
@@ -274,6 +276,14 @@ impl Shared {
         }
         let account = accounts.entry(caller).or_insert_with_key(new).clone();
         let is_remote = matches!(self.place, Place::Network(_) | Place::Proxy(_));
-        Client { account, keys: self.keys.clone(), key, browser: None, has_read_only_token: false, is_remote }
+        Client {
+            account,
+            keys: self.keys.clone(),
+            key,
+            browser: None,
+            has_read_only_token: false,
+            is_remote,
+            has_confirmed: false,
+        }
     }
 }

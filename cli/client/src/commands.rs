@@ -9,6 +9,7 @@ mod images;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
 pub(crate) mod observe;
+mod operations;
 mod several_cells;
 pub(crate) mod signals;
 mod sources;
@@ -38,8 +39,9 @@ use self::{
 use crate::{
     args::{
         self, Cli, Global, Verb,
-        jobs::targets::Targets,
+        jobs::{env::Env, targets::Targets},
         nouns::{Cell, Job, Node, Report, Task, User},
+        volumes::Volume,
     },
     context::{LOCAL, endpoint::Endpoint},
     failure::Failure,
@@ -187,8 +189,25 @@ fn socket(given: Option<PathBuf>) -> Option<PathBuf> {
     given.or_else(|| env::var_os("COVEY_SOCKET").filter(|path| !path.is_empty()).map(PathBuf::from))
 }
 
+/// Returns the option that answers the cell's questions for a verb, and whether the user has given it.
+fn confirmation(verb: &Verb) -> Option<(&'static str, bool)> {
+    Some(match verb {
+        Verb::Up(args) => ("--overwrite", args.overwrite),
+        Verb::Run(args) => ("--overwrite", args.overwrite),
+        Verb::Set(args) => ("--yes", args.yes),
+        Verb::Rollback(args) => ("--yes", args.yes),
+        Verb::Start(args) => ("--yes", args.yes),
+        Verb::Volume(Volume::Restore(args)) => ("--yes", args.yes),
+        Verb::Env(Env::Set { change, .. } | Env::Rm { change, .. }) => ("--yes", change.yes),
+        _ => return None,
+    })
+}
+
 async fn request(mut verb: Verb, session: &Session) -> Result<(), Failure> {
     project::name_jobs(&mut verb, session).await?;
+    if let Some((option, is_given)) = confirmation(&verb) {
+        session.confirms_with(option, is_given);
+    }
     match verb {
         // `run` handles these: they need no session.
         Verb::Dev | Verb::Init(_) | Verb::Join(_) | Verb::Login(_) => Ok(()),

@@ -3,4 +3,3 @@
 pub(crate) mod compose_file;
 pub(crate) mod configuration;
 pub(crate) mod files;
-pub(crate) mod question;

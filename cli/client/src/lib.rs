@@ -28,6 +28,7 @@ pub mod nss;
 mod os;
 pub mod output;
 mod prose;
+mod question;
 pub mod reference;
 pub mod runtime;
 pub mod session;

@@ -5,18 +5,21 @@ pub(crate) mod stream;
 
 use std::{
     cell::{Cell, RefCell},
-    io::{self, ErrorKind},
+    io::{self, ErrorKind, IsTerminal, stdin},
     ops::ControlFlow,
     sync::Arc,
     time::Duration,
 };
 
-use api::{Call, PROTOCOL, Reply, Request, calls::Declaration, documents::cell::freeze::Frozen};
+use api::{Call, Reply, Request, calls::Declaration, documents::cell::freeze::Frozen};
 use gossip::{
     client::{ClientError, ReplyStream, StreamHalves},
     frame::FrameError,
 };
-use model::ids::RequestId;
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::RequestId,
+};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,6 +29,7 @@ use crate::{
     document,
     failure::Failure,
     output::{self, Output, printable},
+    question::confirm,
 };
 
 /// How long to reconnect after a broken connection. A restart of the agent takes a second or two.
@@ -44,6 +48,8 @@ pub struct Session {
     next_id: Cell<u128>,
     /// The `frozen` field of the last response that had one.
     frozen: RefCell<Option<Frozen>>,
+    /// The command's option that answers the cell's questions, and whether the user has given it.
+    confirmation: Cell<Option<(&'static str, bool)>>,
 }
 
 impl Session {
@@ -51,7 +57,8 @@ impl Session {
     pub(crate) fn new(endpoint: Endpoint, json: bool) -> Result<Self, Failure> {
         let next_id = Cell::new(u128::from_be_bytes(random_bits()?));
         let out = Output::new(json);
-        Ok(Session { out, endpoint: Arc::new(endpoint), next_id, frozen: RefCell::default() })
+        let endpoint = Arc::new(endpoint);
+        Ok(Session { out, endpoint, next_id, frozen: RefCell::default(), confirmation: Cell::default() })
     }
 
     /// Creates a session with the agent on this machine's default socket.
@@ -62,6 +69,25 @@ impl Session {
     /// Returns the cell's freeze, if a response has reported one.
     pub(crate) fn frozen(&self) -> Option<Frozen> {
         self.frozen.borrow().clone()
+    }
+
+    /// Names the option that answers the cell's questions for this command.
+    pub(crate) fn confirms_with(&self, option: &'static str, is_given: bool) {
+        self.confirmation.set(Some((option, is_given)));
+    }
+
+    /// Asks the user the cell's question. Fails unless they agree.
+    fn confirm(&self, question: Refusal) -> Result<(), Failure> {
+        let advice = question.hint.clone().unwrap_or_default();
+        if stdin().is_terminal() {
+            say!("warning: {}\n  hint: {}", printable(&question.message), printable(&advice));
+            return confirm("Go on anyway?");
+        }
+        let way = self
+            .confirmation
+            .get()
+            .map_or("on a terminal".to_owned(), |(option, _)| format!("with {option}"));
+        Err(question.with_hint(&format!("{advice}. To go on anyway, repeat the command {way}")).into())
     }
 
     /// Whether the agent runs on this machine, and so can read its files.
@@ -109,7 +135,7 @@ impl Session {
         call: impl Into<Call>,
         mut progress: impl FnMut(&str, u64, u64),
     ) -> Result<Value, Failure> {
-        let request = self.request(call);
+        let mut request = self.request(call);
         let mut outage = Outage::default();
         loop {
             match self.attempt(&request, &mut outage, &mut progress).await {
@@ -119,7 +145,15 @@ impl Session {
                     }
                     return Ok(document);
                 }
-                Err(why) => outage.wait_to_retry(&self.endpoint, why).await?,
+                Err(why) => match outage.wait_to_retry(&self.endpoint, why).await {
+                    Err(Failure::Refused(question))
+                        if question.code == ErrorCode::Unconfirmed && !request.confirmed =>
+                    {
+                        self.confirm(question)?;
+                        request = Request { confirmed: true, ..self.request(request.call) };
+                    }
+                    retry => retry?,
+                },
             }
         }
     }
@@ -230,12 +264,8 @@ impl Session {
     fn request(&self, call: impl Into<Call>) -> Request {
         let id = self.next_id.get();
         self.next_id.set(id.wrapping_add(1));
-        Request {
-            protocol: PROTOCOL.to_owned(),
-            principal: None,
-            id: RequestId(format!("{id:032x}")),
-            call: call.into(),
-        }
+        let confirmed = self.confirmation.get().is_some_and(|(_, is_given)| is_given);
+        Request { confirmed, ..Request::new(None, RequestId(format!("{id:032x}")), call.into()) }
     }
 }
 

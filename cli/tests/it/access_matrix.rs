@@ -256,7 +256,7 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
             // The identity that a client claims is ignored.
             let principal = Some(Principal("root".into()));
             let id = RequestId(number.to_string());
-            let request = Request { protocol: PROTOCOL.into(), principal, id, call };
+            let request = Request { protocol: PROTOCOL.into(), principal, id, call, confirmed: false };
             let mut answer = match &credentials {
                 Some(me) => client::send_to(addresses[0].parse().unwrap(), me, &request, None).await.unwrap(),
                 None => client::send(&temp.path().join("n1.sock"), &request).await.unwrap(),
@@ -323,7 +323,7 @@ async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
         for (number, (verb, call)) in calls().into_iter().enumerate() {
             let principal = Some(Principal("root".into()));
             let id = RequestId(number.to_string());
-            let request = Request { protocol: PROTOCOL.into(), principal, id, call };
+            let request = Request { protocol: PROTOCOL.into(), principal, id, call, confirmed: false };
             let mut answer = client::send_as_task(&socket, &credential, &request).await.unwrap();
             let is_denied = loop {
                 match answer.next().await {

@@ -123,7 +123,13 @@ async fn running_volumes_are_copied_at_one_moment_without_a_store() {
     let from = Some(DataSource { job: JobName::split("db"), index: 0, live: true });
     let job = JobName::split("copy");
     let call = calls::RestoreVolumes { job, index: 0, from, backup: None, on: None, replace: false }.into();
-    let request = Request { protocol: PROTOCOL.into(), principal: None, id: RequestId("1".into()), call };
+    let request = Request {
+        protocol: PROTOCOL.into(),
+        principal: None,
+        id: RequestId("1".into()),
+        call,
+        confirmed: false,
+    };
     let mut response = gossip::client::send(&node.dir.path().join("agent.sock"), &request).await.unwrap();
     let copied = loop {
         match response.next().await.unwrap().unwrap() {

@@ -34,6 +34,7 @@ const TASK: TaskKey = TaskKey { uid: Uid { cell: 1, index: 7, part: 0 }, index: 
 fn passed() -> Vec<ForwardedRequest> {
     let request = |call| Request {
         protocol: PROTOCOL.into(),
+        confirmed: false,
         principal: Some(Principal("ann".into())),
         id: RequestId("0123456789abcdef0123456789abcdef".into()),
         call,

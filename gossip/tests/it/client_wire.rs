@@ -23,6 +23,7 @@ pub(crate) fn requests() -> Vec<Request> {
     let calls = [about_jobs(), what_if(), about_tasks(), about_images_secrets_and_alerts(), about_the_cell()];
     let request = |call| Request {
         protocol: PROTOCOL.into(),
+        confirmed: false,
         principal: Some(Principal("root".into())),
         id: RequestId("0123456789abcdef0123456789abcdef".into()),
         call,

@@ -51,6 +51,7 @@ fn principal_with(cell: &Cell, name: &str, key: &Key) -> ClientCredentials {
 fn request() -> Request {
     Request {
         protocol: PROTOCOL.into(),
+        confirmed: false,
         principal: None,
         id: RequestId("1".into()),
         call: Call::from(calls::ListNodes {}),

@@ -19,6 +19,7 @@ mod images;
 mod jobs;
 mod nodes;
 mod observe;
+mod operations;
 pub mod route;
 mod secrets;
 mod sources;
@@ -47,6 +48,7 @@ pub use self::{
     jobs::*,
     nodes::*,
     observe::*,
+    operations::*,
     secrets::*,
     sources::*,
     stacks::*,
@@ -103,6 +105,7 @@ macro_rules! features {
 features! {
     Jobs(JobsCall),
     Stacks(StacksCall),
+    Operations(OperationsCall),
     Tasks(TasksCall),
     Explain(ExplainCall),
     Observe(ObserveCall),

@@ -18,6 +18,7 @@ pub mod images;
 pub mod job;
 pub mod mirrors;
 pub mod node;
+pub mod operations;
 mod public;
 pub mod schedule;
 pub mod secrets;

@@ -103,6 +103,7 @@ with_coverage! {
     images::ImagesPruned => list.coverage,
     job::JobDetails => coverage,
     monitoring::Alerts => list.coverage,
+    crate::documents::operations::RemovalPlan => list.coverage,
     problems::Problems => coverage,
     series::PastUsage => coverage,
     series::Series => coverage,
@@ -128,6 +129,7 @@ impl Response for upgrades::Upgrade {
 }
 
 impl Response for backups::Backup {}
+impl Response for crate::documents::operations::OperationItem {}
 impl Response for backups::RestoreChecked {}
 impl Response for backups::Store {}
 impl Response for backups::VolumesCopied {}

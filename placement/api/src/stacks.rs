@@ -1,5 +1,4 @@
-//! The rules for operations on a whole stack, which take several calls. The command line and the HTTP API share them.
+//! The rules about stacks and their volumes that clients and nodes share.
 
 pub mod follow;
 pub mod remove;
-pub mod stop;

@@ -35,7 +35,7 @@ pub use self::{
     load::environment,
     message::{Message, Place, Source, clean_path},
     service::mounts::volume_names,
-    stack::{Outline, ServiceName, convert, missing_variables, outline, stack_name},
+    stack::{Outline, ServiceName, convert, external_volumes, missing_variables, outline, stack_name},
     units::job_name,
     variables::{MissingVariable, is_enabled},
     words::Advice,

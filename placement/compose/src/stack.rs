@@ -12,7 +12,7 @@ use crate::{
     load::{MAX_SERVICES, load, load_for_name},
     message::{Message, Result},
     paths::{self, NodePath, STAY_VOLUME, shared_path},
-    service::{Project, Service, ignore::with_refusals, sidecars},
+    service::{Project, Service, ignore::with_refusals, mounts::external_names, sidecars},
     units::{job_name, label},
     variables::{MissingVariable, PROJECT_NAME},
     yaml::Node,
@@ -124,6 +124,15 @@ pub fn missing_variables(
         }
     }
     Ok(variables.missing)
+}
+
+/// Returns the names of the volumes that the files call `external`. Compose never deletes those with a project.
+///
+/// # Errors
+/// Fails if the files cannot be loaded.
+pub fn external_volumes(input: &Input, disk: &dyn Disk) -> Result<BTreeSet<String>, Vec<Message>> {
+    let (top, variables) = load_for_name(input, disk).map_err(|error| vec![error])?;
+    Ok(external_names(&top, &variables))
 }
 
 /// The names in a project's Compose files.

@@ -183,6 +183,14 @@ impl Recorded {
         compose::missing_variables(&self.input(variables), &Replay { recorded: self, variables })
     }
 
+    /// Returns the names of the volumes that the files call `external`.
+    ///
+    /// # Errors
+    /// Fails if the files cannot be loaded.
+    pub fn external_volumes(&self, variables: &Variables) -> Result<BTreeSet<String>, Vec<Message>> {
+        compose::external_volumes(&self.input(variables), &Replay { recorded: self, variables })
+    }
+
     fn input(&self, variables: &Variables) -> Input {
         let mut environment = values_from(variables, &[VariableOrigin::Environment]);
         environment.insert("PWD".into(), FOLDER.into());

@@ -72,7 +72,12 @@ impl Ledger {
 
     fn command(&mut self, index: u64, entry: &Entry, parsed: FindParsed<'_>) -> Result<Answer, Refusal> {
         self.supports(entry)?;
+        if let Command::Together(parts) = &entry.command {
+            let before = self.clone();
+            return self.apply_parts(index, entry, parts, parsed).inspect_err(|_| *self = before);
+        }
         self.check_sealed(&entry.command)?;
+        self.check_no_operation(&entry.command)?;
         let by = entry.request.as_ref().map(|stamp| Principal(stamp.principal.name().into()));
         let by = by.as_ref();
         if let Command::CreateCell { cell, name, generation } = &entry.command {
@@ -102,6 +107,7 @@ impl Ledger {
         let jobs = entry.command.growing_jobs();
         let before = self.jobs.clone();
         let was_frozen = self.freeze.is_some();
+        let mut restoring_owners = self.restoring_owners();
         let mut answer = self.within_quota(&jobs, |ledger| ledger.execute(&at, &entry.command));
         if matches!(answer, Ok(Answer::Done { .. })) {
             if self.has_releases() {
@@ -113,6 +119,12 @@ impl Ledger {
                 self.enroll_team(&at, &job.owner);
                 self.protect_volumes_of_job(job);
             }
+            self.end_overtaken_stops(&at, &entry.command);
+            restoring_owners.extend(self.restoring_owners());
+            restoring_owners.iter().for_each(|owner| self.update_holds(&at, owner));
+            if self.has_operations() {
+                self.note_images(at.ms, &before);
+            }
         }
         if let (true, Ok(answer)) = (was_frozen, &mut answer) {
             self.note_asked(&at, &entry.command, &before, answer);
@@ -122,6 +134,7 @@ impl Ledger {
             _ if is_due => {
                 self.shrink_all();
                 self.forget_removed_stacks();
+                self.forget_old_operations();
             }
             Some(job) if answer.is_ok() => self.shrink_ended(&job.owner),
             _ => {}
@@ -129,6 +142,22 @@ impl Ledger {
         // Otherwise the index would keep the old records in memory.
         self.update_index();
         answer
+    }
+
+    /// Applies the parts of an entry in order. After an error, the caller must restore the ledger.
+    fn apply_parts(
+        &mut self,
+        index: u64,
+        entry: &Entry,
+        parts: &[Command],
+        parsed: FindParsed<'_>,
+    ) -> Result<Answer, Refusal> {
+        let mut changed = false;
+        for part in parts {
+            let part = Entry::new(entry.request.clone(), entry.at_ms, part.clone());
+            changed |= matches!(self.command(index, &part, parsed)?, Answer::Done { changed: true, .. });
+        }
+        Ok(Answer::done(changed))
     }
 
     fn create_cell(&mut self, id: &CellId, name: &str, generation: u64) -> Result<Answer, Refusal> {

@@ -3,7 +3,7 @@
 
 use serde::{Serialize, Serializer};
 
-use crate::{Command, Submission};
+use crate::{Command, Submission, Submissions};
 
 /// The command that is not written under the name of its variant.
 #[derive(Serialize)]
@@ -16,13 +16,16 @@ enum OtherName<'a> {
         again: bool,
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         force: bool,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        keeps_stopped: bool,
     },
 }
 
 pub(crate) fn serialize<S: Serializer>(command: &Command, to: S) -> Result<S::Ok, S::Error> {
     match command {
         Command::Submit(new) if let Some(job) = new.job_on_its_own() => {
-            OtherName::Submit { job, again: new.again, force: new.force }.serialize(to)
+            let Submissions { again, force, keeps_stopped, .. } = *new;
+            OtherName::Submit { job, again, force, keeps_stopped }.serialize(to)
         }
         _ => command.serialize(to),
     }

@@ -12,7 +12,10 @@
 
 use std::sync::Arc;
 
-use model::error::{ErrorCode, Refusal};
+use model::{
+    error::{ErrorCode, Refusal},
+    util::shared_map::SharedMap,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -91,6 +94,9 @@ impl Ledger {
         if !had_releases {
             self.end_joint_rollbacks();
             self.adopt_stacks(now_ms);
+        }
+        if self.has_operations() {
+            self.note_images(now_ms, &SharedMap::default());
         }
         // All nodes run 2.1 or later by now, and have written these changes to a file.
         if !self.recoveries.held.is_empty() {

@@ -2,8 +2,8 @@
 //! deterministic, so every voter computes the same state and the same response.
 //!
 //! This file defines the two types that bring all features together: the state ([`Ledger`]) and the changes
-//! ([`Command`]). Start reading at [`Ledger::apply`]. The rules are in `jobs`, `stacks`, `volumes`, `access` (users, rights and
-//! quota), `addons` (secrets, domains, alerts and backups) and `cell` (members, settings, upgrades and recovery).
+//! ([`Command`]). Start reading at [`Ledger::apply`]. The rules are in `jobs`, `stacks`, `operations`, `volumes`, `access` (users,
+//! rights and quota), `addons` (secrets, domains, alerts and backups) and `cell` (members, settings, upgrades and recovery).
 //!
 //! This crate must not know how entries are replicated or where tasks are placed. It has no I/O and no clock.
 #![forbid(unsafe_code)]
@@ -20,6 +20,7 @@ mod followed;
 mod jobs;
 pub mod level;
 mod new_release;
+pub mod operations;
 mod pairs;
 mod rejection;
 mod requests;
@@ -53,6 +54,7 @@ use crate::{
     answer::{UNCHANGED, store},
     context::Context,
     level::{TEST_LABEL, TEST_LEVEL},
+    operations::{NewOperation, Operation, OperationId, OperationStep},
     stacks::{CopyStep, FollowStep, Following, ReleaseStep, Stack, StackKey},
 };
 
@@ -123,7 +125,7 @@ pub use crate::{
     role::Role,
     sealed::Sealed,
     volumes::{
-        EarlierName, VolumeChange, VolumeCopy, VolumeRecord, VolumeStep, VolumeUpdate, Volumes,
+        EarlierName, ImageUse, VolumeChange, VolumeCopy, VolumeRecord, VolumeStep, VolumeUpdate, Volumes,
         mirrors::{self, Mirror, MirrorChange, MirrorStep, Pair, PairChange},
         replicas,
         seeds::Seeds,
@@ -270,6 +272,9 @@ pub struct Ledger {
     /// The stacks that follow a git branch. Such a stack may have no jobs and no releases yet.
     #[serde(default, with = "pairs", skip_serializing_if = "SharedMap::is_empty")]
     pub followed: SharedMap<StackKey, Arc<Following>>,
+    /// The stops, removals and restores that are open or have ended lately.
+    #[serde(default, with = "pairs", skip_serializing_if = "SharedMap::is_empty")]
+    pub operations: SharedMap<OperationId, Arc<Operation>>,
     #[serde(skip)]
     pub index: JobIndex,
     /// A bounded list of each principal's recent requests and their responses, oldest first.
@@ -324,6 +329,7 @@ impl Default for Ledger {
             jobs: SharedMap::new(),
             stacks: SharedMap::default(),
             followed: SharedMap::default(),
+            operations: SharedMap::default(),
             index: JobIndex::default(),
             requests: BTreeMap::new(),
             unknown_fields: UnknownFields::new(),
@@ -535,6 +541,16 @@ pub enum Command {
         release: u64,
         step: ReleaseStep,
     },
+    /// A user begins to stop or remove jobs, or to restore volumes.
+    Operate(Box<NewOperation>),
+    /// The placer advances an operation that has had `after` steps.
+    StepOperation {
+        id: OperationId,
+        after: u32,
+        step: OperationStep,
+    },
+    /// Applies all of these commands, or none.
+    Together(Vec<Command>),
     /// Begins, renews or removes a copy of a stack.
     Copy {
         stack: StackKey,
@@ -639,6 +655,8 @@ pub(crate) enum Right<'a> {
     Admin,
     /// The right to change each job in [`Command::documents`], and all rights that its tasks need.
     SubmitJobs,
+    /// The rights for each command of which it consists, or whose effects it has.
+    OfParts,
     /// The right to change these jobs, and all rights that they use (see `access::entering`).
     ChangeJobs(Vec<&'a JobKey>),
     /// Like `ChangeJobs`, but the job's owner needs no further rights, because the command brings nothing into the job.
@@ -673,10 +691,17 @@ impl Command {
         Command::Drain { node, on, leaves: false, within_ms: None }
     }
 
+    /// Combines commands into one entry.
+    pub fn together(commands: Vec<Command>) -> Command {
+        <[Command; 1]>::try_from(commands).map_or_else(Command::Together, |[only]| only)
+    }
+
     /// The lowest level at which a ledger accepts this command.
     pub fn level(&self) -> u32 {
         match self {
             Command::Label { labels, .. } if labels.contains_key(TEST_LABEL) => TEST_LEVEL,
+            Command::Operate(_) | Command::StepOperation { .. } | Command::Together(_) => level::LEVEL_2_2,
+            Command::Submit(new) if new.keeps_stopped => level::LEVEL_2_2,
             Command::Clock(_)
             | Command::Copy { .. }
             | Command::Follow { .. }
@@ -719,6 +744,7 @@ impl Command {
     pub(crate) fn right(&self) -> Right<'_> {
         match self {
             Command::Submit(_) | Command::Follow { step: FollowStep::Begin(_), .. } => Right::SubmitJobs,
+            Command::Operate(_) | Command::Together(_) => Right::OfParts,
             Command::Follow { stack, step: FollowStep::End } => Right::EndJob(stack),
             Command::ApiToken { token, .. } => Right::CreateToken(token),
             Command::RemoveToken { hash } => Right::RemoveToken(hash),
@@ -762,6 +788,18 @@ impl Command {
         }
     }
 
+    /// Returns the owners of the jobs whose tasks this command may start with another image or other data.
+    pub(crate) fn owners_of_started_jobs(&self) -> BTreeSet<&str> {
+        match self {
+            Command::Together(parts) => parts.iter().flat_map(Command::owners_of_started_jobs).collect(),
+            Command::Operate(new) => BTreeSet::from([new.owner.as_str()]),
+            Command::Restart { job, .. } | Command::ControlUpdate { job, .. } => {
+                BTreeSet::from([job.owner.as_str()])
+            }
+            _ => self.documents().into_iter().map(|(job, _)| job.owner.as_str()).collect(),
+        }
+    }
+
     /// Returns the sealed values that this command stores.
     pub(crate) fn sealed(&self) -> Vec<&Sealed> {
         match self {
@@ -788,6 +826,7 @@ impl Command {
     pub fn documents(&self) -> Vec<(&JobKey, &Value)> {
         match self {
             Command::Submit(new) => new.documents(),
+            Command::Together(parts) => parts.iter().flat_map(Command::documents).collect(),
             Command::Follow { step: FollowStep::Begin(new), .. } => {
                 vec![(&new.follower.job, &new.follower.document)]
             }
@@ -806,8 +845,8 @@ impl Ledger {
     /// Passes a command to the function that executes it.
     pub(crate) fn execute(&mut self, at: &Context<'_>, command: &Command) -> Result<Answer, Refusal> {
         match command {
-            // The caller handles this command, because a `Context` needs a cell.
-            Command::CreateCell { .. } => Ok(UNCHANGED),
+            // The caller handles these commands: a `Context` needs a cell, and each part has its own checks.
+            Command::CreateCell { .. } | Command::Together(_) => Ok(UNCHANGED),
             Command::Admit { node, name } => Ok(Answer::done(self.add_member(at, *node, name, None)?.1)),
             Command::Remove { node, proof } => self.remove(*node, proof.as_deref()),
             Command::Drain { node, on, leaves, within_ms } => self.drain(at, *node, *on, *leaves, *within_ms),
@@ -849,6 +888,8 @@ impl Ledger {
             }
             Command::CheckTags { stack, outcomes } => Ok(self.record_tags(at, stack, outcomes)),
             Command::StepRelease { stack, release, step } => Ok(self.step_release(at, stack, *release, step)),
+            Command::Operate(new) => self.begin_operation(at, new),
+            Command::StepOperation { id, after, step } => Ok(self.step_operation(at, *id, *after, step)),
             Command::Copy { stack, step } => self.step_copy(at, stack, step),
             Command::Follow { stack, step } => self.step_following(at, stack, step),
             Command::Resize { jobs } => Ok(self.resize(jobs)),

@@ -16,6 +16,12 @@ impl Ledger {
         mine.iter().rev().find(|known| known.id == stamp.id).map(|known| &known.answer)
     }
 
+    /// Returns the index of the entry in which a recent request was applied.
+    pub fn entry_of_request(&self, stamp: &RequestStamp) -> Option<u64> {
+        let mine = self.requests.get(&stamp.principal.account())?;
+        mine.iter().rfind(|known| known.id == stamp.id).map(|known| known.index)
+    }
+
     pub(crate) fn remember(&mut self, index: u64, stamp: &RequestStamp, answer: &Answer) {
         debug_assert!(self.previous_answer(stamp).is_none(), "a request is executed at most once");
         let mine = Arc::make_mut(self.requests.entry(stamp.principal.account()).or_default());

@@ -6,11 +6,13 @@
 
 mod begin;
 mod copies;
+mod data_history;
 mod edits;
 mod following;
 mod previews;
 mod progress;
 mod restore;
+mod stopped;
 mod tags;
 mod wording;
 
@@ -61,8 +63,11 @@ pub const VARIABLES_SUFFIX: &str = ".covey-variables";
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stack {
-    /// Oldest first. Empty if the stack was removed, but has left volumes, a folder or ignored keys.
+    /// Oldest first. A stack that was removed keeps them for as long as it has volumes or a folder.
     pub releases: Vec<Release>,
+    /// The number of the last release before the stack was removed. Only a rollback by number goes back that far.
+    #[serde(skip_serializing_if = "model::is_default")]
+    removed_after: u64,
     /// The definitions that the releases refer to, by their hashes.
     definitions: BTreeMap<String, Definition>,
     /// The sources that the releases refer to, by their hashes.
@@ -129,6 +134,9 @@ pub struct Release {
     /// The jobs that left the stack when the release began.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub left: BTreeSet<String>,
+    /// The stopped jobs whose definitions have not run yet. The release runs again when they start.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub deferred: BTreeSet<String>,
     /// The secrets that got new values. No rollback restores them.
     pub secrets: BTreeSet<String>,
     pub failure: Option<Failure>,
@@ -201,8 +209,21 @@ pub fn variables_secret(stack: &StackKey) -> SecretKey {
 }
 
 impl Stack {
+    /// The releases since the stack was last removed.
+    pub fn present(&self) -> &[Release] {
+        &self.releases[self.releases.partition_point(|release| release.number <= self.removed_after)..]
+    }
+
     pub fn latest(&self) -> Option<&Release> {
-        self.releases.last()
+        self.present().last()
+    }
+
+    fn latest_mut(&mut self) -> Option<&mut Release> {
+        self.releases.last_mut().filter(|release| release.number > self.removed_after)
+    }
+
+    fn next_number(&self) -> u64 {
+        self.releases.last().map_or(0, |last| last.number) + 1
     }
 
     pub fn release(&self, number: u64) -> Option<&Release> {
@@ -211,7 +232,7 @@ impl Stack {
 
     /// The target of an automatic rollback.
     pub fn last_done(&self) -> Option<&Release> {
-        self.releases.iter().rfind(|release| release.state == ReleaseState::Done)
+        self.present().iter().rfind(|release| release.state == ReleaseState::Done)
     }
 
     /// The release that the stack is on: the latest one, unless that one returns or has returned.
@@ -223,7 +244,7 @@ impl Stack {
     /// The release that was done before the current one, which is the target of `covey rollback STACK`.
     pub fn previous(&self) -> Option<&Release> {
         let current = self.current()?.number;
-        self.releases.iter().rfind(|release| release.state == ReleaseState::Done && release.number < current)
+        self.present().iter().rfind(|release| release.state == ReleaseState::Done && release.number < current)
     }
 
     pub fn source(&self, release: &Release) -> Option<&Source> {
@@ -418,12 +439,12 @@ impl Ledger {
     }
 
     fn latest_release_mut(&mut self, key: &StackKey) -> Option<&mut Release> {
-        self.stack_mut(key)?.releases.last_mut()
+        self.stack_mut(key)?.latest_mut()
     }
 
-    /// Forgets the releases of the stacks that have no jobs left. Their variables stay for as long as their volumes do,
-    /// because the data is useless without the password of its database. A stack that ran in place keeps its folder and its
-    /// variables, because covey never deletes the data in that folder. The ignored keys always stay.
+    /// Forgets the stacks that have no jobs left. Their variables, secrets and releases stay for as long as their volumes do,
+    /// because the data is useless without the password of its database. A stack that ran in place keeps them too, because
+    /// covey never deletes the data in its folder. The ignored keys always stay.
     pub(crate) fn forget_removed_stacks(&mut self) {
         for (key, stack) in &self.stacks.clone() {
             let latest = stack.latest().into_iter().flat_map(|release| release.jobs.keys());
@@ -444,20 +465,29 @@ impl Ledger {
             {
                 continue;
             }
-            let mut volumes = self.volumes.iter().filter(|(volume, _)| volume.job.owner == key.owner);
+            let has_volumes =
+                self.volumes.of_owner(&key.owner).any(|(_, it)| it.stack.as_ref() == Some(&key.name));
             let left_folder = stack.folder().filter(|_| stack.copy.is_none()).cloned();
             let left_ignored = stack.ignored().clone();
-            let is_cleared = left_folder.is_none()
-                && !self.has_copied_volumes(key)
-                && !volumes.any(|(_, record)| record.stack.as_ref() == Some(&key.name));
+            let is_cleared = left_folder.is_none() && !self.has_copied_volumes(key) && !has_volumes;
             if is_cleared {
                 self.secrets.remove(&variables_secret(key));
+                if self.has_operations() {
+                    // The cell may have the only copy of a value that did not come from a file.
+                    self.remove_unused_secrets(key, |secret| secret.by_run);
+                }
             }
             if is_cleared && left_ignored.is_empty() {
                 self.stacks.remove(key);
-            } else if is_cleared || !stack.releases.is_empty() {
+            } else if is_cleared || stack.latest().is_some() {
                 let copy = stack.copy.clone().filter(|_| !is_cleared);
-                let left = Stack { copy, left_folder, left_ignored, is_cleared, ..Stack::default() };
+                let mut left = Stack { copy, left_folder, left_ignored, is_cleared, ..Stack::default() };
+                if self.has_operations() && !is_cleared {
+                    left.removed_after = stack.next_number() - 1;
+                    left.releases.clone_from(&stack.releases);
+                    left.definitions.clone_from(&stack.definitions);
+                    left.sources.clone_from(&stack.sources);
+                }
                 self.stacks.insert(key.clone(), Arc::new(left));
             }
         }

@@ -74,11 +74,23 @@ pub struct VolumeRecord {
     /// The rights of the jobs that have mounted the volumes (see `access::volume_rights`).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub rights: BTreeSet<String>,
+    /// The images that have opened the data, oldest first (see `stacks::data_history`).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub images: Vec<ImageUse>,
     /// Set if the volumes are in a mirrored disk image. `copy.node` is then its primary.
     pub mirror: Option<Mirror>,
     /// The index of the last entry that changed this record. A change within `mirror` counts only if it
     /// moves the primary.
     pub revision: u64,
+}
+
+/// An image that has opened the data in a task's volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageUse {
+    /// In milliseconds since 1970.
+    pub since_ms: u64,
+    pub name: String,
+    pub digest: String,
 }
 
 /// All records, and the renames that nodes have not carried out yet.
@@ -176,6 +188,10 @@ impl Volumes {
 
     pub fn get(&self, key: &VolumeKey) -> Option<&VolumeRecord> {
         self.records.get(key).map(|record| &**record)
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &VolumeKey) -> Option<&mut VolumeRecord> {
+        self.records.get_mut(key).map(Arc::make_mut)
     }
 
     /// All records, by owner, job and index.
@@ -440,6 +456,7 @@ impl Ledger {
             earlier_names: self.volumes.get(key).map(|it| it.earlier_names.clone()).unwrap_or_default(),
             renaming: false,
             rights: self.volumes.get(key).map(|present| present.rights.clone()).unwrap_or_default(),
+            images: self.volumes.get(key).map(|present| present.images.clone()).unwrap_or_default(),
             mirror: None,
             revision: at.index,
         })
@@ -579,6 +596,7 @@ impl Ledger {
                 earlier_names: Vec::new(),
                 renaming: false,
                 rights: BTreeSet::new(),
+                images: Vec::new(),
                 mirror: None,
                 revision: at.index,
             };

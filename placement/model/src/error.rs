@@ -31,6 +31,8 @@ pub enum ErrorCode {
     WrongMethod,
     /// The current state does not allow the request. This has many causes, so no retry may depend on it.
     Conflict,
+    /// The request is risky, and is carried out only if it is repeated with a confirmation. The message is the question.
+    Unconfirmed,
     /// The node was removed from the cell.
     Removed,
     /// A majority of the voters is reachable, so the cell needs no recovery.

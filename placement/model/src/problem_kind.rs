@@ -119,6 +119,8 @@ pub enum ProblemKind {
 
     /// A followed repository has not been checked for a while.
     Following,
+    /// A stop, a removal or a restore has not ended.
+    Operation,
 
     // The cell as a whole.
     Brake,

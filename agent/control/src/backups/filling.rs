@@ -14,7 +14,6 @@ use model::{
 use wire::backups::{Fill, RenamedVolume, Step};
 
 use super::{Backups, owned, unexpected, volumes};
-use crate::roster::find_node;
 
 /// What a task can give to another one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -147,36 +146,19 @@ pub async fn fill(
     install(backups, by, offer, target, node, None, false).await
 }
 
-/// Puts an offer into the volumes that `task` mounts, for `covey volume restore --into`. The node `on` defaults to the
-/// only one that can make the copy, then to the one with the volumes, and then to one that the job may use.
-///
-/// # Errors
-/// A failure leaves the old data in place.
-pub async fn restore(
-    backups: &Backups,
-    by: &Principal,
+/// Checks that the jobs would find the offered data in the volumes `target`, and returns the volume to rename for that.
+pub(super) fn check_offer(
+    ledger: &Ledger,
     offer: &Offer,
-    task: &VolumeKey,
-    on: Option<&str>,
-    replace: bool,
-) -> Result<VolumesCopied, Refusal> {
-    let target = backups.cell.state().volumes_mounted_by(&task.job, task.index);
-    let on = on.map(|name| find_node(&backups.cell.state(), name)).transpose()?;
-    let mounted = mounted_names(&backups.cell.state(), &target);
-    let renamed = match mounted {
-        Some(mounted) => match_names(offer, &target, &mounted)?,
-        None => None,
-    };
-    let present = volumes::check_target(backups, &target, replace).await?;
-    let usual = match offer.supply {
-        Supply::Live(node) => Some(node),
-        Supply::Backup(_) => present,
-    };
-    let node = volumes::home(backups, on.or(usual), &task.job).await?;
-    install(backups, by, offer, &target, node, renamed, replace).await
+    target: &VolumeKey,
+) -> Result<Option<RenamedVolume>, Refusal> {
+    if matches!(offer.supply, Supply::Live(_)) && offer.source == *target {
+        return Err(Refusal::invalid(format!("the volumes of {target} cannot be copied onto themselves")));
+    }
+    mounted_names(ledger, target).map_or(Ok(None), |mounted| match_names(offer, target, &mounted))
 }
 
-async fn install(
+pub(super) async fn install(
     backups: &Backups,
     by: &Principal,
     offer: &Offer,
@@ -188,11 +170,6 @@ async fn install(
     let source = offer.source.clone();
     let backup = match &offer.supply {
         Supply::Backup(id) => Some(id.clone()),
-        Supply::Live(_) if source == *target => {
-            return Err(Refusal::invalid(format!(
-                "the volumes of {source} cannot be copied onto themselves"
-            )));
-        }
         Supply::Live(holder) if *holder != node => {
             let message =
                 format!("only {} can copy the live volumes of {source}", backups.cell.name(*holder));

@@ -109,6 +109,8 @@ pub(super) async fn run(
 ) -> Result<BackupResponse, Refusal> {
     detached(backups, |backups, cancel| async move {
         let claim = backups.claim(&step::repository(&volume_key))?;
+        backups.cell.catch_up().await;
+        backups.cell.state().check_volumes_are_free(&volume_key.job)?;
         let moved = move_volumes(&backups, claim, &volume_key, to, &by, &cancel).await;
         moved.map(BackupResponse::Moved)
     })

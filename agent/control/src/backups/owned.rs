@@ -4,7 +4,7 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use api::documents::{List, backups::Backup};
-use ledger::{EarlierName, Role};
+use ledger::EarlierName;
 use model::{error::Refusal, ids::Principal, volume::VolumeKey};
 
 use super::{Backups, list_document, read_repository, step};
@@ -77,18 +77,31 @@ pub async fn list(backups: &Backups, by: &Principal, task: &VolumeKey) -> Result
     Ok(list_document(stored))
 }
 
-/// Refuses to restore volumes from a dump. Without `wanted`, it also refuses to pass over a newer dump, because the
-/// backup of the volumes may be far older than the user expects.
-pub(super) async fn refuse_dump(
+/// Resolves `wanted`, which is the prefix of an id or `None` for the newest, among the backups that `by` may use.
+///
+/// A dump is refused. Without `wanted`, a newer dump is not passed over, because the backup of the volumes may be far older than
+/// the user expects.
+pub(super) async fn choose(
     backups: &Backups,
     by: &Principal,
     task: &VolumeKey,
     wanted: Option<&str>,
-) -> Result<(), Refusal> {
-    // The restore reports a problem of the store itself, and it rejects a dump too, but without advice.
-    let all = list(backups, by, task).await.map(|listed| listed.items).unwrap_or_default();
-    let chosen = all.iter().find(|backup| backup.id.starts_with(wanted.unwrap_or_default()));
-    let Some(Backup { id, .. }) = chosen.filter(|backup| backup.is_dump) else { return Ok(()) };
+) -> Result<Backup, Refusal> {
+    let all = list(backups, by, task).await?.items;
+    let prefix = wanted.unwrap_or_default();
+    let mut found = all.iter().filter(|backup| backup.id.starts_with(prefix));
+    let Some(chosen) = found.next() else {
+        let hint =
+            "`covey volume backups` lists yours; only an admin can restore those of an earlier user or cell";
+        return Err(Refusal::not_found(format!("the store has no backup of {task} that matches"), hint));
+    };
+    if !prefix.is_empty() && found.next().is_some() {
+        return Err(Refusal::invalid(format!("the ids of several backups begin with {prefix:?}")));
+    }
+    if !chosen.is_dump {
+        return Ok(chosen.clone());
+    }
+    let id = &chosen.id;
     let mut hint = format!(
         "`covey volume restore {task} {id:.8} --to DIR` fetches it, and `--to -` writes it to standard output for a \
          pipe into `covey exec -i`"
@@ -100,28 +113,4 @@ pub(super) async fn refuse_dump(
         format_args!("the backup {id:.8} of {task} is a dump, which cannot replace a volume"),
         &hint,
     ))
-}
-
-/// Resolves `wanted`, which is the prefix of an id or `None` for the newest, among the backups that `by` may use.
-pub(super) async fn choose(
-    backups: &Backups,
-    by: &Principal,
-    task: &VolumeKey,
-    wanted: Option<String>,
-) -> Result<Option<String>, Refusal> {
-    if backups.cell.state().role(by) == Some(Role::Admin) {
-        return Ok(wanted);
-    }
-    let mut found = list(backups, by, task).await?.items;
-    let prefix = wanted.unwrap_or_default();
-    found.retain(|backup| backup.id.starts_with(&prefix));
-    if found.len() > 1 && !prefix.is_empty() {
-        return Err(Refusal::invalid(format!("the ids of several backups begin with {prefix:?}")));
-    }
-    let Some(newest) = found.first() else {
-        let hint =
-            "`covey volume backups` lists yours; only an admin can restore those of an earlier user or cell";
-        return Err(Refusal::not_found(format!("the store has no backup of {task} that matches"), hint));
-    };
-    Ok(Some(newest.id.clone()))
 }

@@ -64,7 +64,11 @@ pub(super) async fn run(
     if matches!(step, Step::Look | Step::CheckRoom { .. }) {
         return is_in_use(backups, &index).await.map(BackupResponse::InUse);
     }
-    let claim = backups.claim(&repository(&index))?;
+    let claim = match step {
+        // The tasks are stopped by now, so giving up for a scheduled backup would cause an outage for nothing.
+        Step::Restore { .. } | Step::Fill(_) => backups.wait_for_claim(&repository(&index)).await?,
+        _ => backups.claim(&repository(&index))?,
+    };
     run_claimed(backups, claim, index, step, by).await
 }
 
@@ -148,7 +152,7 @@ pub(super) async fn is_in_use(backups: &Backups, key: &VolumeKey) -> Result<bool
 
 /// The refusal of a restore because a task on the node named `node` uses the volumes.
 pub(super) fn in_use(key: &VolumeKey, node: &str) -> Refusal {
-    let hint = format!("covey stop {key} ends the task; after the restore: covey restart {key}");
+    let hint = format!("`covey stop {key}` ends the task");
     Refusal::conflict(format_args!("a task on {node} uses the volumes of {key}"), &hint)
 }
 
@@ -352,22 +356,46 @@ impl LocalStep {
         Ok(())
     }
 
+    /// Installs the volumes in `new`. Those that it lacks stay as they are.
     async fn replace(&self, new: &Path, generation: Generation, replace: bool) -> Result<(), Refusal> {
-        let volumes = self.backups.volumes.clone();
+        let Backups { cell, volumes, containers, .. } = &*self.backups;
+        if replace {
+            self.copy_missing(new).await?;
+            // A late request of an earlier placer must not replace data that tasks have used since.
+            cell.catch_up().await;
+            if !cell.state().is_being_restored(&self.index) {
+                let message = format!("no restore of {} is open", self.index);
+                return Err(Refusal::conflict(message, "repeat the command"));
+            }
+        }
+        // Whoever has cancelled the request does not expect volumes to appear afterwards.
+        self.cancel.or(async {}).await?;
+        // The caller must not conclude from such an error that the old data is still there.
+        let undecided = |why: String| Refusal::new(ErrorCode::Internal, why, None);
+        let volumes = volumes.clone();
         let VolumeKey { job, index } = self.index.clone();
         let new = new.to_owned();
         if let Some(id) = self.primary_here() {
             self.check_replaceable(replace).await?;
-            let mirrors = &self.backups.containers.mirrors;
-            return mirrors
-                .replace_with_restored(self.index.clone(), id, new, generation)
-                .await
-                .map_err(failed);
+            let replaced = containers.mirrors.replace_with_restored(self.index.clone(), id, new, generation);
+            return replaced.await.map_err(|why| undecided(why.to_string()));
         }
         let _quiet = volumes.block_starts(&job.owner).await;
         self.check_replaceable(replace).await?;
-        blocking(move || volumes.replace(&job, index, &new, generation).map(|()| volumes.request_report()))
-            .await
+        let replaced =
+            move || volumes.replace(&job, index, &new, generation).map(|()| volumes.request_report());
+        blocking(replaced).await.map_err(|why| undecided(why.message))
+    }
+
+    /// Adds the present volumes that `new` lacks, unless this node has only an outdated copy.
+    async fn copy_missing(&self, new: &Path) -> Result<(), Refusal> {
+        let recorded = self.backups.cell.state().volumes.get(&self.index).map(|record| record.copy.clone());
+        if recorded.as_ref().is_some_and(|copy| copy.node != self.backups.cell.me()) {
+            return Ok(());
+        }
+        let names = recorded.map(|copy| copy.names).unwrap_or_default();
+        let new = new.to_owned();
+        on_disk(&self.backups, &self.index, move |volumes, key| volumes.copy_missing(key, names, &new)).await
     }
 
     /// Makes a backup that needed too long a pause a problem of the job.

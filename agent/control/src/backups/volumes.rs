@@ -18,8 +18,8 @@ use placement::view::NodeStatus;
 use tokio::time::{Instant, sleep};
 use wire::backups::{BackupRequest, BackupResponse, Holder, Step};
 
-use super::{Backups, ask, dump, owned, step, unexpected};
-use crate::{errors::no_quorum, roster::find_node};
+use super::{Backups, ask, dump, step, unexpected};
+use crate::errors::no_quorum;
 
 /// How long the placer may take to learn of volumes that a task has just created.
 const NEW_VOLUME_TIMEOUT_MS: u64 = 1_000;
@@ -186,11 +186,22 @@ pub(super) async fn check_target(
     volume_key: &VolumeKey,
     replace: bool,
 ) -> Result<Option<NodeId>, Refusal> {
+    for holder in holders(backups, volume_key).await? {
+        if backups.cell.peers.is_alive(holder.node) {
+            wait_unused(backups, volume_key, holder.node).await?;
+        }
+    }
+    present_holder(backups, volume_key, replace).await
+}
+
+/// Returns the live node that has the newest data. Fails if there is one, unless the data may be replaced.
+pub(super) async fn present_holder(
+    backups: &Backups,
+    volume_key: &VolumeKey,
+    replace: bool,
+) -> Result<Option<NodeId>, Refusal> {
     let mut alive = holders(backups, volume_key).await?;
     alive.retain(|holder| backups.cell.peers.is_alive(holder.node));
-    for holder in &alive {
-        wait_unused(backups, volume_key, holder.node).await?;
-    }
     // Like those of a node that is gone, the volumes on a failed disk are set aside when it works again.
     let present = alive.iter().rfind(|holder| !holder.has_failed_disk).map(|holder| holder.node);
     if let (Some(node), false) = (present, replace) {
@@ -208,15 +219,15 @@ pub(super) async fn restore_on_node(
     step: impl FnOnce(Generation) -> Step,
 ) -> Result<VolumesCopied, Refusal> {
     let generation = next_generation(backups, volume_key).await?;
-    let mut copied = copy(backups, by, volume_key, node, step(generation)).await?;
+    let copied = copy(backups, by, volume_key, node, step(generation)).await?;
     let is_known = |holder: &Holder| holder.node == node && holder.generation >= generation;
     let reported = poll_until(backups, REPORT_TIMEOUT_MS, || async {
         Ok(holders(backups, volume_key).await.is_ok_and(|all| all.iter().any(is_known)))
     });
     if !reported.await? {
-        copied.warning = Some(
-            "the placer does not know of them yet; start the task when `covey volume ls` shows them".into(),
-        );
+        // The task could start on a node that has the old data.
+        let message = format!("{} has not reported the new volumes of {volume_key}", copied.node);
+        return Err(Refusal::unreachable(message, "`covey node ls` shows whether the node is alive"));
     }
     Ok(copied)
 }
@@ -253,22 +264,4 @@ pub async fn save(
         })?,
     };
     copy(backups, by, volume_key, node, Step::Save).await
-}
-
-/// Restores a backup on the node `on`. The default is the live node with the newest volumes, or else one that the job may use.
-pub async fn restore(
-    backups: &Backups,
-    by: &Principal,
-    volume_key: &VolumeKey,
-    backup: Option<String>,
-    on: Option<String>,
-    replace: bool,
-) -> Result<VolumesCopied, Refusal> {
-    owned::refuse_dump(backups, by, volume_key, backup.as_deref()).await?;
-    let on = on.map(|name| find_node(&backups.cell.state(), &name)).transpose()?;
-    let present = check_target(backups, volume_key, replace).await?;
-    let backup = owned::choose(backups, by, volume_key, backup).await?;
-    let node = home(backups, on.or(present), &volume_key.job).await?;
-    restore_on_node(backups, by, volume_key, node, |generation| Step::Restore { backup, generation, replace })
-        .await
 }

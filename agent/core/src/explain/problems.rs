@@ -7,6 +7,7 @@ mod findings;
 mod following;
 mod jobs;
 mod nodes;
+mod operations;
 
 use std::{
     cmp::Reverse,
@@ -14,6 +15,7 @@ use std::{
 };
 
 use api::observe::summary::Condition;
+use ledger::JobRecord;
 use model::{
     ids::{NodeId, Uid},
     job::Band,
@@ -124,6 +126,7 @@ pub(crate) fn cell_problems(
     of_jobs: Vec<Found>,
 ) -> Vec<Found> {
     let mut found = nodes::node_problems(core, seen, jobs);
+    found.extend(operations::open_operations(&seen.ledger));
     let mut by_shortage: BTreeMap<_, Vec<Found>> = BTreeMap::new();
     for one in of_jobs {
         by_shortage.entry((one.shortage.clone(), one.problem.severity)).or_default().push(one);
@@ -142,8 +145,11 @@ pub(crate) fn cell_problems(
 pub(crate) fn not_running(jobs: &[Census<'_>], problems: &[Found]) -> Vec<Found> {
     let troubled: BTreeSet<Uid> = problems.iter().flat_map(|found| &found.jobs).copied().collect();
     let note = |conditions: &[Condition], [one, several]: [&str; 2]| {
-        let well =
-            jobs.iter().filter(|job| !job.wanted.record.stopped && !troubled.contains(&job.wanted.uid()));
+        // The note about a restore explains the tasks that it holds.
+        let is_left_alone = |record: &JobRecord| !record.stopped && record.held_indexes.is_empty();
+        let well = jobs
+            .iter()
+            .filter(|job| is_left_alone(&job.wanted.record) && !troubled.contains(&job.wanted.uid()));
         let mut tasks = well
             .flat_map(|job| job.tasks.iter().map(move |task| (&job.wanted.key, task)))
             .filter(|(_, task)| !task.pending.is_some_and(|pending| pending.is_held_back()))

@@ -134,7 +134,7 @@ impl Active {
     }
 
     /// Whether a wait that began at a wall time has taken too long. The time without a placer and a freeze do not count.
-    fn is_overdue(&self, since_ms: u64, limit_ms: u64, now: Now) -> bool {
+    pub(super) fn is_overdue(&self, since_ms: u64, limit_ms: u64, now: Now) -> bool {
         let since_ms = since_ms.max(self.ledger.thawed_ms);
         self.ledger.freeze.is_none()
             && now.wall_ms >= since_ms.saturating_add(limit_ms)

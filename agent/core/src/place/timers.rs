@@ -34,6 +34,8 @@ pub(super) enum Timer {
     Schedules,
     /// The open releases are reviewed.
     Releases,
+    /// The open operations are reviewed.
+    Operations,
     /// The sizes of jobs are reviewed.
     Sizes,
     /// Changes of the service list are sent.
@@ -43,7 +45,7 @@ pub(super) enum Timer {
 }
 
 impl Timer {
-    const ALL: [Timer; 16] = [
+    const ALL: [Timer; 17] = [
         Timer::SilentNode,
         Timer::Gathering,
         Timer::Brake,
@@ -57,6 +59,7 @@ impl Timer {
         Timer::Mirrors,
         Timer::Schedules,
         Timer::Releases,
+        Timer::Operations,
         Timer::Sizes,
         Timer::Services,
         Timer::Volumes,
@@ -86,6 +89,7 @@ impl Active {
             Timer::Mirrors => self.mirrors.due_ms,
             Timer::Schedules => self.schedules.wake_ms,
             Timer::Releases => self.releases.due_ms,
+            Timer::Operations => self.operations.due_ms,
             Timer::Sizes => self.sizes.due(),
             Timer::Services => self.services_due(),
             Timer::Volumes => self.volumes.due(),

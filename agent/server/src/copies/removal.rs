@@ -2,32 +2,23 @@
 
 use std::time::Duration;
 
-use agent_control::{errors::no_quorum, volumes::LocalVolumes};
+use agent_control::{backups::Backups, errors::no_quorum};
 use agent_images::Images;
-use api::calls;
 use host::clock;
 use ledger::{
     Command, ROOT,
     stacks::{CopyState, CopyStep, StackKey},
 };
-use model::{
-    error::{ErrorCode, Refusal},
-    ids::Principal,
-    volume::VolumeKey,
-};
+use model::{error::Refusal, ids::Principal};
 use tokio::time::sleep;
 use wire::peer_request::VolumeSelector;
 
-use crate::{
-    jobs::sources::release::full_name,
-    request::context::Common,
-    storage::{on_behalf, volumes::removal::Removal},
-};
+use crate::{request::context::Common, storage::volumes::removal::delete_on_behalf};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs on every node, and acts while that node is the placer.
-pub(crate) async fn run(common: &Common, local_volumes: &LocalVolumes, images: &Images) {
+pub(crate) async fn run(common: &Common, backups: &Backups, images: &Images) {
     let cell = &common.cell;
     loop {
         cell.wait_until(|| cell.state().stacks.values().any(|stack| stack.copy.is_some())).await;
@@ -50,7 +41,7 @@ pub(crate) async fn run(common: &Common, local_volumes: &LocalVolumes, images: &
             let _ = cell.propose(Command::Copy { stack, step: CopyStep::Expire }).await;
         }
         for stack in ended {
-            if let Err(why) = finish(common, local_volumes, images, &stack).await {
+            if let Err(why) = finish(common, backups, images, &stack).await {
                 tracing::debug!("the copy {stack} is not removed yet: {}", why.message);
             }
         }
@@ -60,14 +51,15 @@ pub(crate) async fn run(common: &Common, local_volumes: &LocalVolumes, images: &
 /// Deletes the volumes of a copy and the images of a preview, and then its record.
 async fn finish(
     common: &Common,
-    local_volumes: &LocalVolumes,
+    backups: &Backups,
     images: &Images,
     stack: &StackKey,
 ) -> Result<(), Refusal> {
     let keys = common.cell.state().volumes_of_copy(stack);
     let mut result = Ok(());
     for key in &keys {
-        result = result.and(delete_volumes(common, local_volumes, key).await);
+        let of = VolumeSelector { job: key.job.clone(), index: key.index, name: None };
+        result = result.and(delete_on_behalf(common, backups, &Principal(ROOT.into()), of).await.map(drop));
     }
     result?;
     let ledger = common.cell.state();
@@ -83,26 +75,4 @@ async fn finish(
         common.cell.commit(Command::Copy { stack: stack.clone(), step: CopyStep::Forget }, no_quorum).await?;
     }
     Ok(())
-}
-
-async fn delete_volumes(
-    common: &Common,
-    local_volumes: &LocalVolumes,
-    key: &VolumeKey,
-) -> Result<(), Refusal> {
-    let call = calls::RemoveVolumes {
-        job: full_name(&key.job),
-        index: key.index,
-        name: None,
-        on: None,
-        dry_run: false,
-    };
-    let cx = on_behalf(common, &Principal(ROOT.into()), call.into())?;
-    let of = VolumeSelector { job: key.job.clone(), index: key.index, name: None };
-    match Removal::find(&cx, local_volumes, of, None).await {
-        Ok(removal) => removal.carry_out().await.map(drop),
-        // A node that is gone matters only if the ledger records the volumes there, and then the copy stays.
-        Err(why) if matches!(why.code, ErrorCode::NotFound | ErrorCode::Unreachable) => Ok(()),
-        Err(why) => Err(why),
-    }
 }

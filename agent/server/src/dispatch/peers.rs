@@ -5,7 +5,6 @@ use agent_control::{
     doctor::{self, tolerance},
     errors::{failed, invalid},
     survey::{reports, task_logs},
-    volumes,
 };
 use agent_member::cell::Cell;
 use api::calls::route::Kind;
@@ -83,7 +82,7 @@ pub async fn answer_peer_request(request: &PeerRequest, server: &Server) -> Opti
             .await
             .map(|text| PeerResponse::LastLine { text }),
         PeerRequest::Volumes { of, remove } => {
-            volumes::find_or_remove_local(&server.local_volumes, of, *remove).await.map(PeerResponse::Volumes)
+            server.control.backups.find_or_remove(of, *remove).await.map(PeerResponse::Volumes)
         }
         PeerRequest::TenantUse { owner, ceilings } => {
             node_limits::measure(&server.containers, owner.clone(), **ceilings)

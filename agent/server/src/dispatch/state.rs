@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use agent_control::{
-    Control, backups::Backups, doctor::Examiner, recovery::Recovery, upgrades::Upgrades,
-    volumes::LocalVolumes,
-};
+use agent_control::{Control, backups::Backups, doctor::Examiner, recovery::Recovery, upgrades::Upgrades};
 use agent_core::network::services::LocalServices;
 use agent_images::Images;
 use agent_member::{
@@ -68,7 +65,6 @@ pub struct Server {
     pub(crate) queries: Arc<Queries>,
     pub(crate) statements: Statements,
     pub(crate) exporter: Arc<Exporter>,
-    pub(crate) local_volumes: LocalVolumes,
 }
 
 impl Server {
@@ -101,7 +97,6 @@ impl Server {
                 directory: directory.clone(),
                 scraper: scraper.clone(),
             }),
-            local_volumes: LocalVolumes::new(handles, containers.clone()),
             common,
             control,
             audit,
@@ -146,7 +141,6 @@ handler_states! {
     Directory => directory,
     Examiner => control.examiner,
     Images => images,
-    LocalVolumes => local_volumes,
     NodeHandle => node,
     Nodes => nodes,
     Option<Site> => https,

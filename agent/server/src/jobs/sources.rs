@@ -7,6 +7,8 @@ pub(crate) mod retry;
 pub(crate) mod seal;
 pub(crate) mod words;
 
+use std::collections::BTreeSet;
+
 use agent_images::Images;
 use agent_member::secrets;
 use api::{
@@ -18,7 +20,7 @@ use api::{
         },
     },
 };
-use jobtext::source::Recorded;
+use jobtext::source::{Recorded, Rejected};
 use ledger::{
     Ledger,
     stacks::{Release, Source, Stack, StackKey, variables_secret},
@@ -35,6 +37,7 @@ use crate::request::{
     connection::{Decided, Out, Stopped},
     context::Context,
     encoded::Encoded,
+    gather,
     handler::{Client, DirectHandler, Responded},
     read::{Query, ReadHandler},
 };
@@ -43,7 +46,7 @@ use crate::request::{
 static STORING: Mutex<()> = Mutex::const_new(());
 
 /// Checks that a principal may change a stack, which is also the condition for reading its source and its variables.
-fn check_access(ledger: &Ledger, principal: &Principal, stack: &StackKey) -> Result<(), Refusal> {
+pub(crate) fn check_access(ledger: &Ledger, principal: &Principal, stack: &StackKey) -> Result<(), Refusal> {
     if !ledger.acts_for(principal, &stack.owner) {
         let who = principal.name();
         let hint = format!("an admin can grant it: covey user grant {who} jobs:{}", stack.owner);
@@ -70,6 +73,26 @@ fn decode(source: &Source) -> Result<Recorded, Refusal> {
     // The parser's message could quote the source.
     serde_json::from_str(&source.json).map_err(|_| {
         Refusal::invalid("the stored source cannot be read").with_hint("`covey up` stores it again")
+    })
+}
+
+/// Returns the names of the volumes that the stack's last Compose files call `external`. A copy owns all its volumes.
+pub(crate) async fn external_volumes(cx: &Context<'_>, key: &StackKey) -> Result<BTreeSet<String>, Refusal> {
+    let ledger = cx.ledger();
+    let stack = ledger.stacks.get(key).filter(|stack| stack.copy.is_none());
+    let last = stack.and_then(|stack| {
+        let release = stack.current().or(stack.releases.last())?;
+        Some((release.number, stack.source(release)?))
+    });
+    let Some((number, source)) = last else { return Ok(BTreeSet::new()) };
+    let recorded = decode(source)?;
+    let call = calls::ListVariables { stack: release::full_name(key), release: Some(number), show_env: true };
+    let variables = gather::read(cx, call).await?.decode()?.into_values();
+    let names = web::parse_in_thread(move || recorded.external_volumes(&variables)).await?;
+    names.map_err(|errors| {
+        let why = Rejected::from(errors).refusal;
+        let message = format!("cannot tell which volumes of {key} are external: {}", why.message);
+        Refusal::conflict(message, "keep the volumes, and then delete them with `covey volume rm`")
     })
 }
 
@@ -180,7 +203,6 @@ impl ChangeHandler for calls::ChangeStack {
             secrets::change(cx.cell, cx.identity, variables_secret(&key), &history.encode()?, true)?;
         cx.propose(command).await?;
         let why = match current {
-            Some(release) if release.source.is_some() => format!("{key} is stopped"),
             Some(_) => format!("the cell has no Compose file of {key}"),
             None => format!("there is no stack {key}"),
         };
@@ -218,7 +240,7 @@ impl DirectHandler for calls::PlanStack {
         if makes_release(cx, &key, &call).await? {
             return Ok(Box::pin(release::edit::plan(cx.clone(), images, key, call)).await?);
         }
-        let note = format!("{key} has no Compose file or is stopped, so the variables are only stored");
+        let note = format!("{key} has no Compose file, so the variables are only stored");
         let read = cx.ledger().stacks.get(&key).map_or(0, |stack| number_of_latest(stack));
         Ok(StackPlan { notes: vec![note.into()], read, ..StackPlan::default() })
     }
@@ -252,8 +274,8 @@ async fn makes_release(cx: &Context<'_>, key: &StackKey, call: &calls::ChangeSta
     if is_possible || is_new {
         return Ok(true);
     }
-    let message = format!("{key} exists, but has no stored Compose file, or is stopped");
-    Err(Refusal::conflict(message, "start it, deploy it with `covey up`, or choose another name"))
+    let message = format!("{key} exists, but has no stored Compose file");
+    Err(Refusal::conflict(message, "deploy it with `covey up`, or choose another name"))
 }
 
 /// Applies the call's `set` and `remove` to the variables.

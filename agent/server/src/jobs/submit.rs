@@ -9,7 +9,7 @@ use api::{
     calls::{self, RunJob},
     documents::change::{Submitted, SubmittedAll},
 };
-use ledger::{Command, Expect, JobRecord, Ledger, Origin, Submission, Submissions};
+use ledger::{Command, Expect, JobRecord, Ledger, Origin, Submission, Submissions, stacks::FOLLOWER_SUFFIX};
 use model::{
     error::{ErrorCode, Refusal},
     ids::JobKey,
@@ -177,12 +177,31 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
         Some(inputs) => Some(Box::new(seal::new_release(cx, &owner, inputs, &dropped)?)),
         None => None,
     };
-    let command = Command::Submit(Submissions { jobs: jobs.clone(), again, force, release, alone });
+    let is_follower = cx.stamp.principal.task().is_some_and(|task| task.job.name.ends_with(FOLLOWER_SUFFIX));
+    // Only a user's own `covey up` starts what is stopped. The releases that the cell makes keep the images of an earlier one.
+    let is_edit = call.keep_origin || call.release.as_ref().is_some_and(|inputs| inputs.images_of.is_some());
+    let keeps_stopped = (is_follower || is_edit) && before.may_meet_stopped_jobs(&jobs);
+    let command =
+        Command::Submit(Submissions { jobs: jobs.clone(), again, force, keeps_stopped, release, alone });
+    if is_follower {
+        // The follower tries its commit again after this error.
+        before.check_no_operation(&command).map_err(|why| Refusal { code: ErrorCode::Busy, ..why })?;
+    }
     route_secrets::check_certificates(cx, &cx.ledger_with_secrets_of(&command), &owner, &completed).await?;
     let (stored, any_changed) = cx.propose_jobs(command, &documents).await?;
     let now = cx.ledger();
     notes
         .extend(call.release.iter().flat_map(|inputs| seal::record_new_secrets(cx, &before, &owner, inputs)));
+    let is_deferred = |new: &&Submission| {
+        let uid = |ledger: &Ledger| ledger.jobs.get(&new.job).map(|record| record.uid);
+        keeps_stopped
+            && now.jobs.get(&new.job).is_some_and(|record| record.stopped)
+            && uid(&now) != uid(&before)
+    };
+    let deferred = jobs.iter().filter(is_deferred).map(|new| &new.job.name);
+    notes.extend(
+        deferred.map(|name| format!("{name} stays stopped, and the change takes effect when it starts")),
+    );
     let submitted = |job: &JobKey, document: &JobDocument| {
         let record = now.jobs.get(job);
         // The ledger's response about a single job stays correct after a retry, or after a later change.
@@ -234,7 +253,9 @@ fn dropped(ledger: &Ledger, jobs: &[Submission], stack: Option<&str>) -> Vec<Str
             Some(stack) => record.released_with() == Some(stack) && origin.selectors == [STACK_LABEL],
             None => origins.iter().any(|new| new.is_same_set(origin)),
         };
-        !record.is_ended() && !jobs.iter().any(|new| new.job == **job) && record.origin().is_some_and(is_from)
+        // A stopped service would start again with its stack.
+        let is_left = !record.is_ended() || stack.is_some() && record.stays_startable();
+        is_left && !jobs.iter().any(|new| new.job == **job) && record.origin().is_some_and(is_from)
     };
     ledger.jobs_of(&first.job.owner).filter(is_dropped).map(|(job, _)| job.name.clone()).collect()
 }

@@ -8,7 +8,7 @@ use agent_control::{
 };
 use agent_core::monitoring::metrics::exposition::{self, Membership};
 use agent_node::observe::metrics::task_metrics::Scraper;
-use api::{Call, PROTOCOL, Request, calls, documents::node::Node, observe::monitoring::TaskMetrics};
+use api::{Call, Request, calls, documents::node::Node, observe::monitoring::TaskMetrics};
 use gossip::token::Token;
 use host::clock;
 use ledger::{Ledger, ROOT};
@@ -144,7 +144,7 @@ async fn node_metrics(exporter: &Exporter) -> Result<String, Refusal> {
 async fn node_targets(exporter: &Exporter) -> Result<String, Refusal> {
     let principal = Some(Principal(ROOT.into()));
     let id = RequestId("metrics".into());
-    let request = Request { protocol: PROTOCOL.into(), principal, id, call: Call::from(calls::ListNodes {}) };
+    let request = Request::new(principal, id, Call::from(calls::ListNodes {}));
     let stamp = limits::admit(&request, exporter.common.cell.me())?;
     let list =
         gather::read(&Context::new(&exporter.common, request, stamp), calls::ListNodes {}).await?.decode()?;

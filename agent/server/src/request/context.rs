@@ -180,7 +180,12 @@ impl<'a> Context<'a> {
             secrets::open(self.identity, sealed).ok()
         })?;
         self.share_jobs(documents);
-        let entry = Entry::new(Some(self.stamp.clone()), clock::now().wall_ms, command);
+        let now_ms = clock::now().wall_ms;
+        // A repeated request gets its earlier response from the ledger.
+        if !self.forwarded.request.confirmed && self.ledger().previous_answer(&self.stamp).is_none() {
+            self.ledger().check_no_downgrade(now_ms, &command)?;
+        }
+        let entry = Entry::new(Some(self.stamp.clone()), now_ms, command);
         match self.cell.ledger.propose(&entry).await {
             Ok(Answer::Done { job, changed, .. }) => Ok((job, changed)),
             Ok(Answer::Refused(rejection)) => Err(rejection.refusal().into()),

@@ -8,7 +8,7 @@ mod settings;
 use agent_control::backups::{
     Backups, WORKING_INTERVAL,
     cell_snapshot::{Extra, take},
-    fetch, filling, list, owned, snapshots, volumes,
+    fetch, list, owned, snapshots, volumes,
 };
 use api::{
     JobName, calls,
@@ -53,28 +53,6 @@ impl DirectHandler for calls::BackUpVolumes {
     async fn respond(self, cx: &Context<'_>, backups: &Backups, client: Client<'_>) -> Responded<Self> {
         let task = volume_key(cx, &self.job, self.index).await;
         with_progress(client.out, volumes::save(backups, &cx.stamp.principal, &task)).await
-    }
-}
-
-impl DirectHandler for calls::RestoreVolumes {
-    type State = Backups;
-
-    async fn respond(self, cx: &Context<'_>, backups: &Backups, client: Client<'_>) -> Responded<Self> {
-        let task = volume_key(cx, &self.job, self.index).await;
-        if let Some(from) = &self.from {
-            let by = &cx.stamp.principal;
-            let source = VolumeKey { job: cx.key(&from.job).base(), index: from.index };
-            let restore = async {
-                let offer = filling::find(backups, by, &source, from.live, self.backup.as_deref()).await?;
-                filling::restore(backups, by, &offer, &task, self.on.as_deref(), self.replace).await
-            };
-            return with_progress(client.out, restore).await;
-        }
-        with_progress(
-            client.out,
-            volumes::restore(backups, &cx.stamp.principal, &task, self.backup, self.on, self.replace),
-        )
-        .await
     }
 }
 

@@ -6,13 +6,10 @@ pub(crate) mod removal;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use agent_control::{
-    backups::{
-        Backups,
-        moving::{self, Destination},
-        volumes,
-    },
-    volumes::LocalVolumes,
+use agent_control::backups::{
+    Backups,
+    moving::{self, Destination},
+    volumes,
 };
 use agent_member::journal::of_job;
 use api::{
@@ -40,11 +37,13 @@ use crate::{
 };
 
 impl DirectHandler for calls::RemoveVolumes {
-    type State = LocalVolumes;
+    type State = Backups;
 
-    async fn respond(self, cx: &Context<'_>, local_volumes: &LocalVolumes, _: Client<'_>) -> Responded<Self> {
+    async fn respond(self, cx: &Context<'_>, backups: &Backups, _: Client<'_>) -> Responded<Self> {
         let of = VolumeSelector { job: cx.key(&self.job), index: self.index, name: self.name };
-        let removal = removal::Removal::find(cx, local_volumes, of, self.on.as_deref()).await?;
+        cx.cell.catch_up().await;
+        cx.ledger().check_volumes_are_free(&of.job)?;
+        let removal = removal::Removal::find(cx, backups, of, self.on.as_deref()).await?;
         Ok(if self.dry_run { removal.preview() } else { removal.carry_out().await? })
     }
 }

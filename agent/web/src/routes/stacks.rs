@@ -1,25 +1,28 @@
 //! Stacks and their releases.
 
-mod operation;
+use std::time::Duration;
 
 use api::{
     calls,
     documents::{
         List,
         following::{FollowingChanged, PreviewItem},
+        operations::OperationItem,
         stack::{StackChanged, StackSummary},
     },
     stacks::follow::{Credential, Repository, dropped_previews},
 };
 use ledger::stacks::{Followed, Previews};
-use model::error::Refusal;
+use model::error::{ErrorCode, Refusal};
 use ring::rand::{SecureRandom, SystemRandom};
+use tokio::time::sleep;
 
-use self::operation::Operation;
 use crate::{
     error::{internal, invalid},
-    route::{Document, Route, route},
+    route::{Context, Document, Route, route},
 };
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -29,19 +32,30 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get::<calls::ListReleases>("/v1/stacks/{owner}/{name}/releases"),
         Route::get::<calls::DiffRelease>("/v1/stacks/{owner}/{name}/releases/{release}/diff"),
         route!(POST "/v1/stacks/{owner}/{name}/stop", "Stops each job of a stack after the jobs that need it",
-            () -> StackChanged, |c| Document(Operation::new(c).await?.stop().await?))
+            () -> StackChanged, |c| {
+            let stack = c.job()?;
+            let done = c.ask(calls::StopStack { stack: stack.clone() }).await?;
+            watch(c, stack.owner, done.operation, |it| !it.has_stages_left).await?;
+            Document(done)
+        })
         .for_page(),
-        route!(POST "/v1/stacks/{owner}/{name}/start", "Starts a stack, without repeating its completed steps",
-            () -> StackChanged, |c| Document(Operation::new(c).await?.start().await?))
-        .for_page(),
-        route!(POST "/v1/stacks/{owner}/{name}/restart", "Restarts the active jobs of a stack",
-            () -> StackChanged, |c| Document(Operation::new(c).await?.restart().await?))
-        .for_page(),
+        Route::post::<calls::StartStack>("/v1/stacks/{owner}/{name}/start").for_page(),
+        Route::post::<calls::RestartStack>("/v1/stacks/{owner}/{name}/restart").for_page(),
         route!(POST "/v1/stacks/{owner}/{name}/remove", "Stops a stack, waits for its tasks, and removes it", (
-            /// Deletes the stack's volumes and their data too.
+            /// Deletes the stack's volumes and their data too, except those that are `external`.
             volumes: bool = false,
-        ) -> StackChanged, |c| Document(Operation::new(c).await?.remove(volumes).await?))
+        ) -> StackChanged, |c| {
+            let stack = c.job()?;
+            Document(remove(c, calls::RemoveJobs { owner: stack.owner, stack: Some(stack.name), names: Vec::new(), volumes }).await?)
+        })
         .for_page(),
+        route!(POST "/v1/jobs/{owner}/{name}/remove", "Stops a job, waits for its tasks, and removes it", () -> StackChanged, |c| {
+            let job = c.job()?;
+            Document(remove(c, calls::RemoveJobs { owner: job.owner, stack: None, names: vec![job.name], volumes: false }).await?)
+        })
+        .for_page(),
+        Route::get::<calls::ListOperations>("/v1/operations"),
+        Route::post::<calls::RestoreAll>("/v1/volumes/restore").for_page(),
         route!(POST "/v1/stacks/{owner}/{name}/follow", "Keeps a stack at the head of a git branch", (
             /// The repository. An http URL may contain `USER:TOKEN@`. For an ssh URL, the response has the deploy key in
             /// `following.public_key`.
@@ -86,6 +100,35 @@ pub(super) fn routes() -> Vec<Route> {
         })
         .for_page(),
     ]
+}
+
+async fn remove(context: &Context, call: calls::RemoveJobs) -> Result<StackChanged, Refusal> {
+    let owner = call.owner.clone();
+    let begun = context.ask(call).await?;
+    let OperationItem { deleted, notes, .. } = watch(context, owner, begun.operation, |_| false).await?;
+    Ok(StackChanged { volumes: deleted, notes: [begun.notes, notes].concat(), ..begun })
+}
+
+/// Waits until an operation is done, or has come far enough. It goes on if the request is cancelled.
+async fn watch(
+    context: &Context,
+    owner: Option<String>,
+    id: Option<u64>,
+    is_enough: fn(&OperationItem) -> bool,
+) -> Result<OperationItem, Refusal> {
+    loop {
+        match context.ask(calls::ListOperations { owner: owner.clone(), id }).await {
+            Ok(List { mut items, .. }) => {
+                let operation = items.pop().unwrap_or_default();
+                if operation.is_done()? || is_enough(&operation) {
+                    return Ok(operation);
+                }
+            }
+            Err(why) if why.code == ErrorCode::NoQuorum => {}
+            Err(why) => return Err(why),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 fn previews_at(pattern: String, domain: Option<String>) -> Result<Previews, Refusal> {

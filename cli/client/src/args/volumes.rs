@@ -206,19 +206,17 @@ pub(crate) enum Volume {
 
 /// Restore volumes from a backup, or fetch files or a dump
 ///
-/// A restore replaces all volumes of a task, and fails while a task is using them. The task next starts on the node that
-/// has the restored volumes. For several tasks, all are checked before the first is restored.
+/// The cell checks everything first, stops the tasks that use the volumes, and starts them again once all have their data.
+/// It finishes even if you interrupt the command. A volume that the backup lacks stays as it is.
 ///
 /// With --to, the command fetches a file, a directory or a dump to this machine, and changes nothing in the cell. It
 /// never overwrites a local file.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  covey stop db/0 && covey volume restore db/0 --replace && covey restart db/0\n  \
+#[command(after_help = "Examples:\n  covey volume restore shop --replace\n  \
                   covey volume restore db/0 4bba301e --on h2\n  \
                   covey volume restore shop --into staging --replace\n  \
                   covey volume restore web --path /srv/uploads/logo.png --to .\n  \
-                  covey volume restore db --to - > db.sql"
-)]
+                  covey volume restore db --to - > db.sql")]
 pub(crate) struct Restore {
     /// A stack, a service, a job, a task or a volume
     #[arg(value_name = "NAME")]
@@ -232,6 +230,9 @@ pub(crate) struct Restore {
     /// Discard the current data in the volumes
     #[arg(long)]
     pub(crate) replace: bool,
+    /// Start an earlier image on data that a later one has opened, without asking
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     /// Restore into the volumes of another job or stack
     #[arg(long, value_name = "JOB|STACK")]
     pub(crate) into: Option<Target>,

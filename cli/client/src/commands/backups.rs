@@ -20,8 +20,8 @@ use crate::{
     document,
     failure::Failure,
     input::files::{new_file::NewFile, snapshot_file},
-    input::question::confirm,
     output::{self, Output, printable},
+    question::confirm,
     session::Session,
 };
 

@@ -24,8 +24,8 @@ use crate::{
     },
     document,
     failure::Failure,
-    input::question::confirm,
     output::{self, printable},
+    question::confirm,
     session::Session,
 };
 

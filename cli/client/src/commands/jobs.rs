@@ -11,7 +11,6 @@ pub(crate) mod schema;
 pub(crate) mod set;
 pub(crate) mod settle;
 pub(crate) mod stack;
-mod stop_order;
 pub(crate) mod targets;
 pub(crate) mod update;
 pub(crate) mod wait;

@@ -18,14 +18,6 @@ impl Signals {
         ]))
     }
 
-    /// Lets the next signal end the process again. Tokio never removes a signal handler, so it would be ignored otherwise.
-    pub(crate) fn exit_on_next(mut self) {
-        tokio::spawn(async move {
-            let number = self.next().await;
-            std::process::exit(128 + i32::from(number));
-        });
-    }
-
     /// The number of the next signal.
     pub(crate) async fn next(&mut self) -> u8 {
         let [hangup, interrupt, terminate] = &mut self.0;

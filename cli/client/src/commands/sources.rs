@@ -80,7 +80,7 @@ async fn release(
     change: EnvChange,
     session: &Session,
 ) -> Result<(), Failure> {
-    let EnvChange { of, message, waiting } = change;
+    let EnvChange { of, message, waiting, yes: _ } = change;
     let is_for_previews = of.previews;
     let stack = stack_of(of, session).await?;
     let owner = stack.owner.clone();

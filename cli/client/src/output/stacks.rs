@@ -6,6 +6,7 @@ use api::documents::{
     List, Single,
     copies::{CopiedData, StackCopied},
     job::JobSummary,
+    operations::OperationItem,
     stack::{ReleaseItem, StackDetails, StackSummary, TagItem},
 };
 use ledger::stacks::ReleaseState;
@@ -68,14 +69,24 @@ pub(crate) fn outcome(release: &ReleaseItem) -> String {
     release.explanation.iter().map(|sentence| paragraph(&printable(sentence))).collect()
 }
 
+/// Says who does what, and how far that has come.
+pub(crate) fn operation(item: &OperationItem) -> String {
+    let hint = item.trouble.as_ref().map(|_| paragraph(&format!("hint: {}", printable(&item.hint))));
+    paragraph(&printable(&format!("{}: {}", item.headline, item.progress))) + &hint.unwrap_or_default()
+}
+
 pub(crate) fn details(stack: &Single<StackDetails>, now: SystemTime) -> String {
     let StackDetails { release, waiting, .. } = &stack.document;
     let following = followed::describe(&stack.document.git, now);
+    let operations: String = stack.document.operations.iter().map(operation).collect();
+    if release.release == 0 && !operations.is_empty() {
+        return operations + &notes(&stack.coverage);
+    }
     if release.release == 0 && !following.is_empty() {
         let name = full_name(&stack.document.owner, &stack.document.name, None);
         return format!("{name} has no release yet\n{following}{}", notes(&stack.coverage));
     }
-    let mut lines = outcome(release);
+    let mut lines = operations + &outcome(release);
     let by = release.by.as_ref().map(|by| format!(" by {}", text(by))).unwrap_or_default();
     lines += &format!("created {}{by}\n", age(&release.time, now));
     for (label, value) in [("message", &release.message), ("commit", &release.commit)] {

@@ -102,7 +102,13 @@ async fn interrupt_push(socket: &Path, files: &Files) -> u64 {
         listed.push(ArchiveFile { path: (*path).to_owned(), digest, bytes: content.len() as u64 });
     }
     let call = calls::UploadImage { name: "app:1".into(), files: listed, share: false }.into();
-    let request = Request { protocol: PROTOCOL.into(), principal: None, id: RequestId("1".into()), call };
+    let request = Request {
+        protocol: PROTOCOL.into(),
+        principal: None,
+        id: RequestId("1".into()),
+        call,
+        confirmed: false,
+    };
     let mut response = client::send(socket, &request).await.unwrap();
     let missing = loop {
         if let Reply::Item(document) = response.next().await.unwrap().unwrap()

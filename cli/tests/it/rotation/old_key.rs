@@ -59,7 +59,13 @@ async fn rotate_as_admin(old: &Authority, at: SocketAddr) -> String {
     let certificate = old.issue_principal(key.public(), &Principal("ops".into()), SystemTime::now()).unwrap();
     let me = ClientCredentials::new(&key.pem(), &certificate, old.certificate()).unwrap();
     let call = Call::from(calls::Rotate { step: RotateCall::Finish });
-    let request = Request { protocol: PROTOCOL.into(), principal: None, id: RequestId("1".into()), call };
+    let request = Request {
+        protocol: PROTOCOL.into(),
+        principal: None,
+        id: RequestId("1".into()),
+        call,
+        confirmed: false,
+    };
     let take = std::sync::Arc::new(|_| panic!("he has got a certificate of the new authority"));
     match client::send_to(at, &me, &request, Some(take)).await {
         Ok(mut replies) => replies.next().await.unwrap_err().to_string(),

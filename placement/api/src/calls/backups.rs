@@ -91,7 +91,7 @@ calls! {
         action: |call, action| action.entering(&call.job, call.index),
     }
 
-    /// Restores the volumes of a stopped task.
+    /// Restores the volumes of a task, and responds when that is done. Tasks that use them are stopped meanwhile.
     pub struct RestoreVolumes {
         job: JobName,
         index: u32,

@@ -185,7 +185,7 @@ calls! {
         events: ["start_requested"],
     }
 
-    /// Starts stopped jobs atomically, from their stored definitions. Jobs that are not stopped stay as they are.
+    /// Starts stopped jobs and tasks atomically, with the services of their stacks that they need.
     pub struct StartAll {
         names: Vec<String> [JOB_NAMES],
         /// Defaults to the caller.

@@ -89,7 +89,7 @@ pub struct Changed {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct StartedAll {
-    /// One item for each job, in the order of the request.
+    /// One item for each job, in the order of the request. The dependencies that were started follow.
     pub items: Vec<Changed>,
 }
 

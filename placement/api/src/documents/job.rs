@@ -353,6 +353,13 @@ impl Settled {
 }
 
 impl JobDetails {
+    /// Whether a service's task has failed, and is not restarted.
+    pub fn has_crashed(&self, task: &Task) -> bool {
+        !self.job.kind.is(Kind::Batch)
+            && task.condition.is(super::task::Condition::Failed)
+            && task.exit.is_some()
+    }
+
     /// What users may see of a job that they have no right to read. A field is hidden unless it is listed here.
     /// `public.rs` lists the fields of the nested parts.
     ///
@@ -405,7 +412,8 @@ impl JobDetails {
             let message = format_args!("you may not change the jobs of `{owner}`");
             return Err(Refusal::denied(message, &hint));
         }
-        if self.job.has_ended() && !again {
+        let stays_stopped = self.job.state.is(JobState::Stopped) && !self.job.kind.is(Kind::Batch);
+        if self.job.has_ended() && !stays_stopped && !again {
             let hint = "with --again it is recreated with these values, and all its tasks run again";
             return Err(Refusal::conflict(format_args!("{name} has ended"), hint));
         }

@@ -12,6 +12,7 @@ use super::{
     change::Changed,
     following::FollowingShown,
     job::{JobState, JobSummary},
+    operations::OperationItem,
     volumes::VolumesRemoved,
 };
 
@@ -102,6 +103,9 @@ pub struct StackDetails {
     pub jobs: Vec<JobSummary>,
     /// The jobs for which a running release or its rollback waits, each with the reason.
     pub waiting: BTreeMap<String, String>,
+    /// The stops, removals and restores that have not ended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub operations: Vec<OperationItem>,
 }
 
 /// An item of `covey stack history`.
@@ -179,4 +183,7 @@ pub struct StackChanged {
     pub volumes: Vec<VolumesRemoved>,
     /// Sentences that name what was left as it is.
     pub notes: Vec<String>,
+    /// The id of the operation that a stop or a removal has begun.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation: Option<u64>,
 }

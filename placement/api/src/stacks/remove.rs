@@ -1,31 +1,14 @@
-//! What the removal of a stack may delete.
+//! Which volumes can be deleted.
 
 use model::{
     error::{ErrorCode, Refusal},
-    ids::JobKey,
     job::builder::CACHE_VOLUME,
-    preview::REMOVAL_HINT,
 };
 
 use crate::{
     JobName, calls,
-    documents::{List, following::FollowingShown, node::NodeState, secrets::KnownSecret, volumes::Volumes},
+    documents::{List, node::NodeState, volumes::Volumes},
 };
-
-/// Checks that a stack follows no branch.
-///
-/// # Errors
-/// Fails otherwise, because the next commit would bring the stack back.
-pub fn check_not_followed(stack: &JobName, shown: &FollowingShown) -> Result<(), Refusal> {
-    if shown.following.is_none() {
-        return Ok(());
-    }
-    if shown.preview_of.is_some() {
-        return Err(Refusal::conflict(format!("{stack} is the preview of a branch"), REMOVAL_HINT));
-    }
-    let message = format!("{stack} follows a git branch, so the next commit would deploy it again");
-    Err(Refusal::conflict(message, &format!("first run `covey stack unfollow {stack}`")))
-}
 
 /// Returns the items of a list of volumes.
 ///
@@ -41,13 +24,6 @@ pub fn all_volumes(list: List<Volumes>) -> Result<Vec<Volumes>, Refusal> {
         ));
     }
     Ok(list.items)
-}
-
-impl KnownSecret {
-    /// Whether the secret belongs to a stack.
-    pub fn is_of(&self, stack: &JobKey) -> bool {
-        self.owner == stack.owner && self.name.starts_with(&format!("{}.", stack.name))
-    }
 }
 
 impl Volumes {

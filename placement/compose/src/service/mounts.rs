@@ -1,7 +1,7 @@
 //! Converts `volumes` and `tmpfs`.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
@@ -13,7 +13,7 @@ use crate::{
     FILL, InPlace,
     message::{Place, Result, clean_path},
     units::{self, label, show_size},
-    variables::PROJECT_NAME,
+    variables::{PROJECT_NAME, Variables},
     yaml::Node,
 };
 
@@ -168,18 +168,20 @@ struct DataName<'a> {
 
 impl<'a> DataName<'a> {
     fn of(key: &'a str, definition: &'a Node, project: &Project<'_>) -> DataName<'a> {
+        DataName::in_files(key, definition, project.top, &project.variables)
+    }
+
+    fn in_files(key: &'a str, definition: &'a Node, top: &Node, variables: &Variables) -> DataName<'a> {
         let name = definition.get("name").or_else(|| definition.get("external")?.get("name"));
         let Some(name) = name.and_then(Node::as_text).filter(|name| !name.is_empty()) else {
             return DataName::of_key(key);
         };
         let is_key = |text: &str| {
-            project
-                .top
-                .get("volumes")
+            top.get("volumes")
                 .is_some_and(|all| all.entries().is_ok_and(|mut all| all.any(|(key, _)| key == text)))
         };
         // Docker calls a volume `PROJECT_KEY` by default, so such a name selects the same data as that key.
-        let prefix = project.variables.values.get(PROJECT_NAME);
+        let prefix = variables.values.get(PROJECT_NAME);
         match prefix.and_then(|prefix| name.strip_prefix(prefix)?.strip_prefix('_')) {
             Some(rest) if is_key(rest) => DataName::of_key(rest),
             Some(rest) => DataName { text: rest, is_global: false, volume: distinct_volume_name(rest) },
@@ -190,6 +192,18 @@ impl<'a> DataName<'a> {
     fn of_key(key: &'a str) -> DataName<'a> {
         DataName { text: key, is_global: false, volume: volume_name(key) }
     }
+}
+
+/// Returns the key `external` of a top-level volume, unless it is false.
+fn external_key(definition: &Node) -> Option<&Node> {
+    definition.get("external").filter(|external| external.flag().unwrap_or(true))
+}
+
+/// Returns covey's names for the top-level volumes that are `external`.
+pub(crate) fn external_names(top: &Node, variables: &Variables) -> BTreeSet<String> {
+    let all = top.get("volumes").and_then(|all| all.entries().ok()).into_iter().flatten();
+    let external = all.filter(|(_, definition)| external_key(definition).is_some());
+    external.map(|(key, definition)| DataName::in_files(key, definition, top, variables).volume).collect()
 }
 
 /// Like [`volume_name`], but appends a hash of `text` if the conversion changes it. A `name` often contains a
@@ -410,8 +424,7 @@ impl Service<'_> {
         }
         let data = DataName::of(name, definition, project);
         let is_new = !project.held_volumes().any(|held| held.name == data.volume);
-        let external = definition.get("external").filter(|external| external.flag().unwrap_or(true));
-        if is_new && let Some(external) = external {
+        if is_new && let Some(external) = external_key(definition) {
             // The stack remembers what it ignores, so the key must not cover a volume that is added later.
             let key = format!("volumes.{}.external", volume_name(name));
             let text =

@@ -79,6 +79,7 @@ impl Ledger {
                 Err(self.outside_limit(principal, "alert rules"))
             }
             Right::Admin
+            | Right::OfParts
             | Right::ActForOwner(_)
             | Right::CreateToken(_)
             | Right::RemoveToken(_)

@@ -58,6 +58,14 @@ impl Ledger {
     ) -> Result<(), Refusal> {
         let role = self.role(principal).ok_or_else(|| self.unknown_principal(principal))?;
         self.check_role(principal, role, command)?;
+        let authorize_all = |parts: &[Command]| {
+            parts.iter().try_for_each(|part| self.authorize_parsed(principal, part, parsed))
+        };
+        match command {
+            Command::Together(parts) => return authorize_all(parts),
+            Command::Operate(new) => return authorize_all(&self.commands_implied_by(new)),
+            _ => {}
+        }
         if let Some(cell) = &self.cell {
             for (_, document) in command.documents() {
                 check_cell_name(document, &cell.name)?;
@@ -80,9 +88,7 @@ impl Ledger {
             self.authorize_claims(principal, &command.documents())?;
         }
         if let Command::Submit(new) = command {
-            for implied in new.implied_commands() {
-                self.authorize_parsed(principal, &implied, parsed)?;
-            }
+            authorize_all(&new.implied_commands())?;
         }
         self.authorize_new_tasks(principal, command)?;
         self.authorize_identities(principal, command)?;
@@ -204,8 +210,8 @@ impl Ledger {
                 let message = format_args!("`{who}` may not sign another user in or out");
                 Err(Refusal::denied(message, "ask an admin"))
             }
-            // Each job is checked by the caller.
-            Right::SubmitJobs => Ok(()),
+            // Each job or part is checked by the caller.
+            Right::SubmitJobs | Right::OfParts => Ok(()),
             Right::Admin => {
                 let message = format_args!("`{who}` is a user: only admins may change the cell");
                 Err(Refusal::denied(message, "ask an admin, or root on any node"))

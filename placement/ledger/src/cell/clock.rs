@@ -116,6 +116,10 @@ impl Ledger {
         for job in &jobs {
             self.job_mut(job).into_iter().for_each(|record| record.set_back(setback));
         }
+        for operation in self.operations.values_mut().map(Arc::make_mut) {
+            setback.past(&mut operation.at_ms);
+            setback.past(&mut operation.progress_ms);
+        }
         for copy in self.stacks.values_mut().filter_map(|stack| Arc::make_mut(stack).copy.as_mut()) {
             if let crate::stack_copy::CopyState::Temporary { until_ms } = &mut copy.state {
                 setback.deadline(until_ms);

@@ -71,6 +71,12 @@ pub struct JobRecord {
     /// Indexes that were stopped by `covey stop JOB/I`.
     #[serde(default)]
     pub stopped_indexes: BTreeSet<u32>,
+    /// Those of `stopped_indexes` that a restore has stopped, and starts again when it ends.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub held_indexes: BTreeSet<u32>,
+    /// Whether this is a step whose effects a restore has removed from the data. The next release runs it again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_undone: bool,
     /// For each task index, the ledger index of its last requested restart.
     #[serde(default)]
     pub restarts: BTreeMap<u32, u64>,

@@ -33,6 +33,9 @@ pub struct Submissions {
     /// Accept a version even if it drops a contract that another job needs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// Changes only the definitions of the jobs and tasks that are stopped.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_stopped: bool,
     /// Set if the jobs are a whole stack. A submission without it also makes a release, which keeps the stack's source.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release: Option<Box<NewRelease>>,
@@ -72,6 +75,7 @@ struct StoredSubmissions {
     one: Option<Submission>,
     again: bool,
     force: bool,
+    keeps_stopped: bool,
     release: Option<Box<NewRelease>>,
 }
 
@@ -79,11 +83,11 @@ impl TryFrom<StoredSubmissions> for Submissions {
     type Error = &'static str;
 
     fn try_from(stored: StoredSubmissions) -> Result<Submissions, Self::Error> {
-        let StoredSubmissions { jobs, one, again, force, release } = stored;
+        let StoredSubmissions { jobs, one, again, force, keeps_stopped, release } = stored;
         match (jobs, one) {
-            (Some(jobs), _) => Ok(Submissions { jobs, again, force, release, alone: false }),
+            (Some(jobs), _) => Ok(Submissions { jobs, again, force, keeps_stopped, release, alone: false }),
             (None, Some(job)) => {
-                Ok(Submissions { jobs: vec![job], again, force, release: None, alone: true })
+                Ok(Submissions { jobs: vec![job], again, force, keeps_stopped, release: None, alone: true })
             }
             (None, None) => Err("a submission has neither `jobs` nor a valid job"),
         }
@@ -150,7 +154,10 @@ impl Ledger {
             // A migration that has succeeded must not run again just because the jobs submitted with it
             // changed.
             let is_done = |record: &Arc<JobRecord>| {
-                record.is_finished() && record.all_succeeded() && record.is_made_of(document, images)
+                record.is_finished()
+                    && record.all_succeeded()
+                    && !record.is_undone
+                    && record.is_made_of(document, images)
             };
             if !new.alone && self.jobs.get(job).is_some_and(is_done) {
                 continue;

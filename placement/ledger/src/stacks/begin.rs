@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The jobs of the ledger.
-type Jobs = SharedMap<JobKey, Arc<JobRecord>>;
+pub(super) type Jobs = SharedMap<JobKey, Arc<JobRecord>>;
 
 /// A command that may have changed the jobs of a stack.
 #[derive(Clone, Copy)]
@@ -64,7 +64,7 @@ impl Ledger {
         at: &Context<'_>,
         new: &Submissions,
     ) -> Result<Answer, Refusal> {
-        if new.release.is_none() && !self.concerns_stack(new) {
+        if new.release.is_none() && !new.keeps_stopped && !self.concerns_stack(new) {
             return self.submit_all(at, new);
         }
         let before = self.clone();
@@ -72,6 +72,9 @@ impl Ledger {
         let result = prepared.and_then(|secrets| {
             let answer = self.submit_all(at, new)?;
             self.skip_done_steps(new);
+            if new.keeps_stopped {
+                self.keep_stopped(at, new, &before);
+            }
             for submission in &new.jobs {
                 self.inherit_node(at, &submission.job);
             }
@@ -99,6 +102,26 @@ impl Ledger {
         }
         if matches!(command, Command::Delete { .. } | Command::Volumes(_)) {
             self.forget_removed_stacks();
+        }
+    }
+
+    /// Brings the stacks up to date after a removal has deleted jobs.
+    pub(crate) fn follow_deleted_jobs(&mut self, at: &Context<'_>, before: &Jobs) {
+        // Only a submission can be rejected.
+        let _ = self.begin_releases(at, Change { before, submitted: None, secrets: &BTreeSet::new() });
+        self.forget_removed_stacks();
+    }
+
+    /// Ends a running release without a rollback, because its stack is being stopped. It is still done if its tasks become ready
+    /// after a start.
+    pub(crate) fn interrupt_release(&mut self, at: &Context<'_>, key: &StackKey, why: String) {
+        self.complete_rollback_at_once(at, key, None, &BTreeSet::new());
+        let running = self.stacks.get(key).and_then(|stack| stack.latest());
+        let changed =
+            running.filter(|it| it.state == ReleaseState::Running).and_then(|it| it.changed.first());
+        if let Some(name) = changed.cloned() {
+            let cause = UpdateCause::NotReady { name: name.clone(), why };
+            self.fail_release(at, &key.sibling(&name), Failure { job: name, index: None, cause }, false);
         }
     }
 
@@ -201,6 +224,10 @@ impl Ledger {
                 let message = format!("{by} has made release {} of {key} in the meantime", latest.number);
                 Err(Refusal::conflict(message, "repeat the command"))
             }
+            None if self.has_operations() && release.read.is_some_and(|read| read > 0) => {
+                let message = format!("{key} was removed in the meantime");
+                Err(Refusal::conflict(message, "to create it again, repeat the command"))
+            }
             _ => Ok(key),
         }
     }
@@ -219,6 +246,8 @@ impl Ledger {
             if self.needs_release(&key, change) {
                 self.begin_release(at, &key, change)?;
                 has_begun = true;
+            } else {
+                self.resume_release(&key, change.before);
             }
         }
         Ok(has_begun)
@@ -239,7 +268,10 @@ impl Ledger {
                 || !new.removed.is_subset(&latest.removed)
         };
         let cancels_removal = submitted.jobs.iter().any(|new| latest.removed.contains(&new.job.name));
+        let repeats_step =
+            submitted.jobs.iter().any(|new| change.before.get(&new.job).is_some_and(|it| it.is_undone));
         latest.failure.is_some()
+            || repeats_step
             || cancels_removal
             || submitted.release.as_deref().is_some_and(has_other_inputs)
     }
@@ -270,7 +302,8 @@ impl Ledger {
         let mut stack = self.stacks.get(key).map(|stack| Stack::clone(stack)).unwrap_or_default();
         let jobs = self.store_definitions(key, &mut stack);
         let mut release = Release {
-            number: stack.latest().map_or(0, |latest| latest.number) + 1,
+            number: stack.next_number(),
+            deferred: self.deferred_jobs(key, &own_changes),
             by: at.by.cloned(),
             at_ms: at.ms,
             secrets: change.secrets.clone(),
@@ -286,7 +319,7 @@ impl Ledger {
         if change.submitted.is_none_or(|new| new.release.is_none()) {
             self.add_edits(&mut release, &own_changes, change.before);
         }
-        if let Some(unfinished) = stack.releases.last_mut().filter(|latest| latest.awaits_tasks()) {
+        if let Some(unfinished) = stack.latest_mut().filter(|latest| latest.awaits_tasks()) {
             changed.extend(unfinished.changed.iter().cloned());
             if release.kind == ReleaseKind::Edit {
                 release.removed.clone_from(&unfinished.removed);
@@ -378,7 +411,7 @@ impl Ledger {
     }
 
     /// Returns the services and steps that must start or restart tasks. Nothing waits for other batch jobs, which may run for days.
-    fn jobs_with_new_tasks(&self, key: &StackKey, before: &Jobs) -> BTreeSet<String> {
+    pub(super) fn jobs_with_new_tasks(&self, key: &StackKey, before: &Jobs) -> BTreeSet<String> {
         let steps: BTreeSet<&str> =
             self.members(key).flat_map(|(_, record)| record.stored().after()).collect();
         let has_new_tasks = |(job, new): &(&JobKey, &Arc<JobRecord>)| {
@@ -461,7 +494,7 @@ fn check_not_rolled_back(key: &StackKey, stack: &Stack, new: &Release) -> Result
     let definitions = |release: &Release| -> Vec<String> {
         release.jobs.values().map(|job| job.definition.clone()).collect()
     };
-    let recent = stack.releases.iter().rev().take_while(|release| release.state != ReleaseState::Done);
+    let recent = stack.present().iter().rev().take_while(|release| release.state != ReleaseState::Done);
     let mut same =
         recent.filter(|old| old.state == ReleaseState::RolledBack && definitions(old) == definitions(new));
     let Some(Release { number, failure: Some(failure), .. }) = same.next() else { return Ok(()) };

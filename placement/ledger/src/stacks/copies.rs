@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use super::{COPY_LEASE_MS, CopyState, CopyStep, NewCopy, Stack, StackCopy, StackKey, variables_secret};
 use crate::{
-    Answer, Completion, JobRecord, Ledger, SecretKey, Submissions,
+    Answer, Completion, JobRecord, Ledger, SecretKey, SecretRecord, Submissions,
     answer::{CHANGED, UNCHANGED},
     context::Context,
     stack_copy::name_in_copy,
@@ -131,7 +131,8 @@ impl Ledger {
         Ok(())
     }
 
-    pub(super) fn secrets_of_stack(&self, stack: &StackKey) -> Vec<SecretKey> {
+    /// Returns the secrets that are named after a stack, including the one with its variables.
+    pub fn secrets_of_stack(&self, stack: &StackKey) -> Vec<SecretKey> {
         let keys = self.secrets.of(&stack.owner).map(|(key, _)| key);
         keys.filter(|key| secret_of(&stack.name, &key.name).is_some()).collect()
     }
@@ -258,7 +259,7 @@ impl Ledger {
         let rename = |job: &JobKey| name_in_copy(&job.name, &original.name, &stack.name);
         let is_done = |record: &JobRecord| {
             let is_in_data = new.steps_until_ms.is_some_and(|until_ms| record.changed_ms <= until_ms);
-            is_in_data && record.is_finished() && record.all_succeeded()
+            is_in_data && !record.is_undone && record.is_finished() && record.all_succeeded()
         };
         let done_steps = self.members(&original).filter(|(_, record)| is_done(record));
         let volumes = self.volumes_to_copy(&original).into_iter();
@@ -298,13 +299,20 @@ impl Ledger {
         if !is_removing || self.has_copied_volumes(stack) {
             return UNCHANGED;
         }
+        self.remove_unused_secrets(stack, |_| true);
+        self.stacks.remove(stack);
+        CHANGED
+    }
+
+    /// Deletes the selected secrets of a stack that no job needs.
+    pub(super) fn remove_unused_secrets(&mut self, stack: &StackKey, is_selected: fn(&SecretRecord) -> bool) {
         for secret in self.secrets_of_stack(stack) {
-            if !self.jobs_of(&stack.owner).any(|(_, job)| job.needed_secrets().contains(&secret.name)) {
+            let is_needed =
+                self.jobs_of(&stack.owner).any(|(_, job)| job.needed_secrets().contains(&secret.name));
+            if !is_needed && self.secrets.get(&secret).is_some_and(|record| is_selected(record)) {
                 self.secrets.remove(&secret);
             }
         }
-        self.stacks.remove(stack);
-        CHANGED
     }
 
     /// Whether a copy has any job, including one-off jobs.

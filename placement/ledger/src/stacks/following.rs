@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{error::Refusal, ids::JobKey};
+use model::{error::Refusal, ids::JobKey, preview::REMOVAL_HINT};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -100,6 +100,21 @@ impl Ledger {
         let Some(stack) = self.stack_followed_by(job) else { return Ok(()) };
         let hint = format!("`covey stack unfollow {stack}` removes it");
         Err(Refusal::conflict(format!("{job} is the follower of the stack {stack}"), &hint))
+    }
+
+    /// Checks that a stack follows no branch, because the next commit would bring it back after its removal.
+    ///
+    /// # Errors
+    /// Says how to end that.
+    pub fn check_not_followed(&self, stack: &StackKey) -> Result<(), Refusal> {
+        if self.following(stack).is_none() {
+            return Ok(());
+        }
+        if self.preview(stack).is_some() {
+            return Err(Refusal::conflict(format!("{stack} is the preview of a branch"), REMOVAL_HINT));
+        }
+        let message = format!("{stack} follows a git branch, so the next commit would deploy it again");
+        Err(Refusal::conflict(message, &format!("first run `covey stack unfollow {stack}`")))
     }
 
     pub(crate) fn step_following(

@@ -115,6 +115,7 @@ impl Ledger {
         else {
             return false;
         };
+        let rolls_back = rolls_back && !self.is_being_stopped(&key);
         let rollback = stack.last_done().filter(|_| rolls_back).map(|target| {
             let differs = |name: &&String| {
                 let present = self.jobs.get(&key.sibling(name)).filter(|record| !record.pruned);

@@ -44,7 +44,13 @@ impl Stack {
         while releases.len() > 1 && memory_bytes(&json!(releases)) > MAX_RELEASES_BYTES {
             releases.remove(0);
         }
-        pieces.push(piece(Stack { releases, copy: self.copy.clone(), ..Stack::default() }, true));
+        let last = Stack {
+            releases,
+            removed_after: self.removed_after,
+            copy: self.copy.clone(),
+            ..Stack::default()
+        };
+        pieces.push(piece(last, true));
         pieces
     }
 }
@@ -59,6 +65,7 @@ impl Ledger {
         if *is_last {
             if !stack.has_history() && saved.has_history() {
                 stack.copy.clone_from(&saved.copy);
+                stack.removed_after = saved.removed_after;
                 stack.releases = saved.releases.iter().map(|it| self.imported(at, key, saved, it)).collect();
             }
             self.record_restored_jobs(at, key, &mut stack, &saved.current().cloned().unwrap_or_default());
@@ -103,7 +110,7 @@ impl Ledger {
             running.end(ReleaseState::Superseded, at.ms);
         }
         let release = Release {
-            number: stack.latest().map_or(0, |latest| latest.number) + 1,
+            number: stack.next_number(),
             by: at.by.cloned(),
             message: Some("restored from a snapshot".into()),
             commit: saved.commit.clone(),

@@ -179,7 +179,7 @@ impl Ledger {
     pub fn followed_tags(&self, key: &StackKey) -> BTreeMap<String, FollowedTag> {
         let mut tags = BTreeMap::new();
         let Some(stack) = self.stacks.get(key) else { return tags };
-        for (job, record) in self.members(key).filter(|(_, record)| !record.is_ended()) {
+        for (job, record) in self.members(key).filter(|(_, record)| !record.is_finished()) {
             let Some((name, every_ms)) = tag_of(stack, record) else { continue };
             let Some(pinned) = record.images.get(name) else { continue };
             let tag = tags.entry(name.to_owned()).or_insert_with(|| FollowedTag {
@@ -210,12 +210,12 @@ impl Ledger {
     }
 
     /// Returns the release that gives new images to all jobs that use their tags, as `covey up` would. Stopped services
-    /// are left out. `moved` has the text of a `Pinned` for each name.
+    /// stay stopped. `moved` has the text of a `Pinned` for each name.
     pub fn release_of_tags(&self, key: &StackKey, moved: &BTreeMap<String, String>) -> Option<Submissions> {
         let stack = self.stacks.get(key)?;
         let base = stack.current()?;
         let mut jobs = Vec::new();
-        for (job, record) in self.members(key).filter(|(_, record)| !record.stopped || record.runs_once()) {
+        for (job, record) in self.members(key) {
             let (document, mut images) = match (&record.summary, stack.definition(base, &job.name)) {
                 (None, _) => (Value::clone(&record.document), record.images.clone()),
                 (Some(_), Some(definition)) => (definition.document.value(), definition.images.clone()),
@@ -247,7 +247,14 @@ impl Ledger {
             edits: self.edits_since(key, stack, base),
             ..NewRelease::default()
         };
-        Some(Submissions { jobs, again: true, release: Some(Box::new(release)), ..Submissions::default() })
+        let keeps_stopped = self.may_meet_stopped_jobs(&jobs);
+        Some(Submissions {
+            jobs,
+            again: true,
+            keeps_stopped,
+            release: Some(Box::new(release)),
+            ..Submissions::default()
+        })
     }
 
     /// Records the checks of some tags, and forgets the tags that no job has any more.

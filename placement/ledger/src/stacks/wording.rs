@@ -6,7 +6,7 @@ use super::{Outcome, Release, ReleaseKind, ReleaseState, Rollback, Stack, StackK
 impl Stack {
     /// Returns the newest release that has failed or was rolled back, unless a later release is done.
     pub fn failed_release(&self) -> Option<&Release> {
-        let newest_first = self.releases.iter().rev();
+        let newest_first = self.present().iter().rev();
         newest_first.take_while(|it| it.state != ReleaseState::Done).find(|it| it.failure.is_some())
     }
 }
@@ -71,6 +71,7 @@ impl Release {
             kind,
             listed(if self.number == 1 { "created" } else { "changed" }, &changed),
             listed("removed", self.removed.union(&self.left)),
+            listed("stopped, and changed from the next start", &self.deferred),
             listed("new secret values", &self.secrets),
         ];
         let parts: Vec<String> = parts.into_iter().flatten().collect();

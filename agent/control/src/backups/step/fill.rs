@@ -3,7 +3,7 @@
 //! A live copy is a backup into a temporary store on this node, followed by a restore. So it has the pause, the limits
 //! and the sandbox of a backup.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use backup::{Allowance, FIRST_REPOSITORY, Outcome, Restore, Save, Store, Work};
 use host::clock;
@@ -13,18 +13,14 @@ use model::{
     volume::VolumeKey,
 };
 use oci::container::delete_tree;
-use tokio::time::{Instant, sleep};
 use wire::backups::{Fill, RenamedVolume};
 
 use super::{LocalStep, check_room, empty_dir, hold_contents, repository};
 use crate::{
-    backups::{Backups, Claim, on_disk, owned, store},
+    backups::{Backups, on_disk, owned, store},
     errors::blocking,
 };
 
-/// How long a live copy waits for a backup or another copy of its source.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(300);
-const CLAIM_INTERVAL: Duration = Duration::from_millis(200);
 /// The temporary store is no secret from those who can read it, because they can read the volumes too.
 const TEMPORARY_PASSWORD: &str = "temporary";
 
@@ -38,17 +34,6 @@ pub(super) async fn measure(backups: &Backups, key: &VolumeKey) -> Result<backup
     }
     let bytes = on_disk(backups, key, |volumes, key| Ok(volumes.bytes_in_index(key))).await?;
     Ok(backup::Backup { time_ms: clock::now().wall_ms, host, names, bytes, ..backup::Backup::default() })
-}
-
-async fn wait_for_claim(backups: &Backups, key: &VolumeKey) -> Result<Claim, Refusal> {
-    let deadline = Instant::now() + CLAIM_TIMEOUT;
-    loop {
-        let claim = backups.claim(&repository(key));
-        if claim.is_ok() || Instant::now() >= deadline {
-            return claim;
-        }
-        sleep(CLAIM_INTERVAL).await;
-    }
 }
 
 impl LocalStep {
@@ -80,8 +65,6 @@ impl LocalStep {
             let to = into.join(to);
             blocking(move || fs::rename(from, to)).await?;
         }
-        // Whoever has cancelled the request does not expect volumes to appear afterwards.
-        self.cancel.or(async {}).await?;
         self.replace(&into, fill.generation, fill.replace).await?;
         Ok(outcome)
     }
@@ -108,7 +91,7 @@ impl LocalStep {
     /// Backs up `source` without running `before_backup`, which would change it.
     async fn save_source(&self, source: &VolumeKey, store: Store, stage: &Path) -> Result<(), Refusal> {
         let backups = &*self.backups;
-        let _claim = self.cancel.or(wait_for_claim(backups, source)).await??;
+        let _claim = self.cancel.or(backups.wait_for_claim(&repository(source))).await??;
         let _hold = hold_contents(backups, source).await?;
         // The store exists beside the stage at first, and then beside the new volumes.
         check_room(backups, measure(backups, source).await?.bytes.saturating_mul(2)).await?;

@@ -72,6 +72,11 @@ impl Active {
         {
             return RolloutStatus::Failed(why.to_string());
         }
+        if let Some(index) = record.held_indexes.first() {
+            return RolloutStatus::InProgress(format!(
+                "index {index} is stopped until its volumes are restored"
+            ));
+        }
         if let Some(index) = record.stopped_tasks().next() {
             let name = &wanted.key.name;
             let why =

@@ -6,6 +6,7 @@
 //! ```
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io,
     os::unix::fs::MetadataExt as _,
@@ -18,7 +19,10 @@ use model::{
     volume::VolumeKey,
 };
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use oci::{container, storage::sized_dir::unmount_images_below};
+use oci::{
+    container,
+    storage::sized_dir::{mirrored::copy_files, unmount_images_below},
+};
 use ring::digest::{SHA256, digest};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -80,6 +84,22 @@ impl Volumes {
     /// Measures the files in the volumes of an index. The caller must hold them.
     pub fn bytes_in_index(&self, key: &VolumeKey) -> u64 {
         used_by_index(&self.index_dir(&key.job, key.index))
+    }
+
+    /// Copies the volumes of an index that `new` lacks into it, so that they outlast [`Volumes::replace`]. `recorded` adds the
+    /// names in a mirror that is not mounted.
+    pub fn copy_missing(&self, key: &VolumeKey, recorded: BTreeSet<String>, new: &Path) -> io::Result<()> {
+        let mut names = recorded;
+        names.extend(self.names_in_index(key));
+        names.retain(|name| !new.join(name).exists());
+        if names.is_empty() {
+            return Ok(());
+        }
+        let _hold = self.hold(&key.job, key.index)?;
+        let dir = self.index_dir(&key.job, key.index);
+        let paths: Vec<PathBuf> =
+            names.iter().map(|name| dir.join(name)).filter(|path| path.is_dir()).collect();
+        copy_files(&paths, new)
     }
 
     /// Atomically swaps the volumes of an index with the subdirectories of `new`, so that `new` ends up

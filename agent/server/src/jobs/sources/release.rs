@@ -38,18 +38,9 @@ use crate::{
     storage::images::store,
 };
 
-/// Whether a stack has a source and is not stopped.
+/// Whether a stack has a source.
 pub(super) fn is_possible(ledger: &Ledger, key: &StackKey) -> bool {
-    let has_source =
-        ledger.stacks.get(key).and_then(|stack| stack.current()).is_some_and(|it| it.source.is_some());
-    let is_stopped = ledger.members(key).any(|(_, record)| is_left_stopped(record))
-        && ledger.members(key).all(|(_, record)| record.is_ended());
-    has_source && !is_stopped
-}
-
-/// Whether a user has stopped a service. Only `covey up` and `covey start` start it again.
-fn is_left_stopped(record: &JobRecord) -> bool {
-    record.stopped && !record.pruned && !record.runs_once()
+    ledger.stacks.get(key).and_then(|stack| stack.current()).is_some_and(|it| it.source.is_some())
 }
 
 pub(super) fn unknown(key: &StackKey, number: u64) -> Refusal {
@@ -464,9 +455,7 @@ impl<'a> Draft<'a> {
                 let message = format!("the job {name} exists, and does not belong to {key}");
                 return Err(Refusal::conflict(message, "rename the service, or remove that job"));
             }
-            if record.is_some_and(|record| is_left_stopped(record)) {
-                notes.push(format!("{name} is stopped, and does not change until the next `covey up`"));
-            } else if !spared.contains(&name) {
+            if !spared.contains(&name) {
                 let active = record.filter(|record| !record.stopped);
                 let read =
                     active.map(|it| ReadVersion { uid: it.uid, version: it.version, revision: it.revision });

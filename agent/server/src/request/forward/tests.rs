@@ -143,6 +143,7 @@ async fn play(
 fn stop() -> ForwardedRequest {
     let request = Request {
         protocol: PROTOCOL.into(),
+        confirmed: false,
         principal: Some(Principal("ann".into())),
         id: RequestId("7".into()),
         call: Call::from(calls::Stop {

@@ -20,7 +20,13 @@ fn who(name: &str) -> Principal {
 }
 
 fn request(call: Call) -> Request {
-    Request { protocol: PROTOCOL.into(), principal: Some(who("ann")), id: RequestId("1".into()), call }
+    Request {
+        protocol: PROTOCOL.into(),
+        principal: Some(who("ann")),
+        id: RequestId("1".into()),
+        call,
+        confirmed: false,
+    }
 }
 
 fn run(document: Value) -> Call {

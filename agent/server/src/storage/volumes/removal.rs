@@ -3,13 +3,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use agent_control::{
-    errors::no_quorum,
-    roster::find_node,
-    volumes::{LocalVolumes, find_or_remove_local, for_client},
-};
+use agent_control::{backups::Backups, errors::no_quorum, roster::find_node, volumes::for_client};
 use agent_core::explain::documents;
-use agent_member::journal::of_job;
+use agent_member::{cell::Cell, journal::of_job};
 use api::{
     JobName, calls,
     documents::{
@@ -21,15 +17,18 @@ use host::clock;
 use ledger::VolumeRecord;
 use model::{
     error::{ErrorCode, Refusal},
-    ids::NodeId,
+    ids::{NodeId, Principal},
     volume::VolumeKey,
 };
 use tokio::time::{Instant, sleep};
 use wire::peer_request::{VolumeList, VolumeSelector, ask};
 
-use crate::request::{
-    change,
-    context::{Context, part_id},
+use crate::{
+    request::{
+        change,
+        context::{Common, Context, part_id},
+    },
+    storage::on_behalf,
 };
 
 /// Timeouts for a node to find the volumes, and to delete them. A volume can contain much data.
@@ -48,7 +47,7 @@ struct Answers {
 
 /// Volumes that can be deleted, because their nodes are reachable and no task uses them.
 pub(crate) struct Removal<'a> {
-    local_volumes: &'a LocalVolumes,
+    backups: &'a Backups,
     cx: &'a Context<'a>,
     of: VolumeSelector,
     answers: Answers,
@@ -70,7 +69,7 @@ impl<'a> Removal<'a> {
     /// Fails if there are no such volumes, a task uses them, or their node does not respond.
     pub(crate) async fn find(
         cx: &'a Context<'a>,
-        local_volumes: &'a LocalVolumes,
+        backups: &'a Backups,
         of: VolumeSelector,
         on: Option<&str>,
     ) -> Result<Removal<'a>, Refusal> {
@@ -97,7 +96,7 @@ impl<'a> Removal<'a> {
         let user = ledger.user_of_volumes(&key);
         let until = Instant::now() + if user.is_some() { Duration::ZERO } else { STOP_TIMEOUT };
         let mut answers = loop {
-            match ask(local_volumes, nodes.clone(), &of, false).await {
+            match ask(cx.cell, backups, nodes.clone(), &of, false).await {
                 Err(in_use) if in_use.code == ErrorCode::VolumeInUse && Instant::now() < until => {
                     sleep(STOP_CHECK_INTERVAL).await
                 }
@@ -159,7 +158,7 @@ impl<'a> Removal<'a> {
                 VolumeList { names: record.copy.names.iter().cloned().collect(), bytes: mirror.bytes };
             disk_images.extend(mirror.holders().filter(responds).map(|node| (node, image.clone())));
         }
-        Ok(Removal { local_volumes, cx, of, answers, recorded, name_outside_cell, discarded_on, disk_images })
+        Ok(Removal { backups, cx, of, answers, recorded, name_outside_cell, discarded_on, disk_images })
     }
 
     /// What [`Self::carry_out`] would delete.
@@ -172,7 +171,7 @@ impl<'a> Removal<'a> {
         let cx = self.cx;
         let nodes = self.answers.found.iter().map(|(node, _)| *node);
         let nodes = nodes.filter(|node| Some(*node) != self.discarded_on).collect();
-        let done = ask(self.local_volumes, nodes, &self.of, true).await.map_err(for_client)?;
+        let done = ask(cx.cell, self.backups, nodes, &self.of, true).await.map_err(for_client)?;
         for (node, found) in &done.found {
             let names = found.names.join(", ");
             let text = format!("{} removed {names} from {}", cx.stamp.principal.name(), cx.cell.name(*node));
@@ -259,6 +258,27 @@ impl<'a> Removal<'a> {
     }
 }
 
+/// Deletes volumes for a user who no longer waits. Returns `None` if there are none.
+pub(crate) async fn delete_on_behalf(
+    common: &Common,
+    backups: &Backups,
+    by: &Principal,
+    of: VolumeSelector,
+) -> Result<Option<VolumesRemoved>, Refusal> {
+    let VolumeSelector { job, index, name } = of.clone();
+    let is_recorded = common.cell.state().volumes.get(&VolumeKey { job: job.clone(), index }).is_some();
+    let job = JobName { owner: Some(job.owner), name: job.name };
+    let cx =
+        on_behalf(common, by, calls::RemoveVolumes { job, index, name, on: None, dry_run: false }.into())?;
+    match Removal::find(&cx, backups, of, None).await {
+        Ok(removal) => removal.carry_out().await.map(Some),
+        Err(why) if why.code == ErrorCode::NotFound => Ok(None),
+        // A node that is gone matters only if the ledger records the volumes.
+        Err(why) if why.code == ErrorCode::Unreachable && !is_recorded => Ok(None),
+        Err(why) => Err(why),
+    }
+}
+
 /// Whether the selection covers all volumes of a mirror.
 ///
 /// # Errors
@@ -291,13 +311,13 @@ fn deletes_whole_mirror(
 /// # Errors
 /// Fails if any node rejects the request.
 async fn ask(
-    local_volumes: &LocalVolumes,
+    cell: &Cell,
+    backups: &Backups,
     nodes: Vec<NodeId>,
     of: &VolumeSelector,
     remove: bool,
 ) -> Result<Answers, Refusal> {
-    let cell = &local_volumes.cell;
-    let me = local_volumes.cell.me();
+    let me = cell.me();
     let mut answers = Answers::default();
     let (alive, dead): (Vec<_>, Vec<_>) =
         nodes.iter().copied().filter(|node| *node != me).partition(|node| cell.peers.is_alive(*node));
@@ -305,7 +325,7 @@ async fn ask(
     let patience = if remove { DELETE_TIMEOUT } else { SEARCH_TIMEOUT };
     let mut asked = cell.peers.ask_each(alive, &ask::Volumes { of: of.clone(), remove }, patience);
     if nodes.contains(&me) {
-        answers.found.push((me, find_or_remove_local(local_volumes, of, remove).await?));
+        answers.found.push((me, backups.find_or_remove(of, remove).await?));
     }
     while let Some((node, answer)) = asked.next().await {
         match answer {

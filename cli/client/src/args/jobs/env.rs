@@ -58,6 +58,9 @@ pub(crate) struct OfStack {
 // No doc comment: clap would show it in place of the command's description.
 #[derive(Debug, Args)]
 pub(crate) struct EnvChange {
+    /// Start an earlier image on data that a later one has opened, without asking
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) of: OfStack,
     /// Describe the release in the stack's history

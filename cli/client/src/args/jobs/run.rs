@@ -89,8 +89,8 @@ pub(crate) struct Run {
     /// Stop jobs that this configuration created earlier but no longer describes
     #[arg(long, alias = "remove-orphans")]
     pub(crate) prune: bool,
-    /// Undo changes that were made outside of your files, such as a `covey set`
-    #[arg(long, help_heading = "Compose files")]
+    /// Undo changes that were made outside of your files, such as a `covey set`, and accept an earlier image on later data
+    #[arg(long)]
     pub(crate) overwrite: bool,
     /// Keep changes that were made outside of your files
     #[arg(long, conflicts_with = "overwrite", help_heading = "Compose files")]

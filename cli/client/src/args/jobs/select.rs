@@ -15,7 +15,7 @@ use crate::args::number;
 /// it is started or its job changes. The command returns when the cell has committed the stop; tasks may still be
 /// stopping.
 ///
-/// A stack stops in reverse dependency order. If you interrupt the command, its remaining jobs stop at once.
+/// A stack stops in reverse dependency order. The cell finishes that even if you interrupt the command.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2\n  covey stop -l team=shop")]
 #[command(mut_arg("names", required))]
@@ -33,7 +33,8 @@ pub(crate) struct Stop {
 /// Remove jobs or stacks
 ///
 /// The jobs of a stack or a file are stopped first, and removed once their containers have exited. A job that you name or
-/// select with -l is removed only if it has ended, unless you add --force. A stack also loses the secrets that its file set.
+/// select with -l is removed only if it has ended, unless you add --force. The cell finishes a removal even if you interrupt
+/// the command. A stack keeps its variables, secrets and history for as long as it has volumes.
 ///
 /// The cell forgets the job and its versions. The logs and files of its tasks are deleted later, like
 /// those of any ended task. Its volumes are kept unless you add --volumes.
@@ -99,6 +100,9 @@ pub(crate) struct Restart {
 pub(crate) struct Start {
     #[command(flatten)]
     pub(crate) targets: Targets,
+    /// Start an earlier image on data that a later one has opened, without asking
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) wait: WaitOptions,
 }
@@ -149,7 +153,7 @@ impl Scale {
 // No doc comment: clap would show it in place of the command's description.
 #[derive(Debug, Args)]
 pub(crate) struct WithVolumes {
-    /// Also delete the volumes and their data, after confirmation
+    /// Also delete the volumes and their data, after confirmation. External volumes stay
     #[arg(long, short)]
     pub(crate) volumes: bool,
     /// Do not ask for confirmation

@@ -66,9 +66,9 @@ pub(crate) struct Up {
     /// Stop the services that the files no longer describe
     #[arg(long, visible_alias = "remove-orphans")]
     pub(crate) prune: bool,
-    /// Undo changes that were made outside of your files, such as a `covey set`
+    /// Undo changes that were made outside of your files, such as a `covey set`, and accept an earlier image on later data
     #[arg(long)]
-    overwrite: bool,
+    pub(crate) overwrite: bool,
     /// Keep changes that were made outside of your files
     #[arg(long, conflicts_with = "overwrite")]
     keep_changes: bool,

@@ -42,6 +42,9 @@ pub(crate) struct Rollback {
     /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Option<Selector>,
+    /// Start an earlier image on data that a later one has opened, without asking
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) wait: WaitOptions,
 }

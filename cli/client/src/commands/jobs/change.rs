@@ -3,7 +3,7 @@
 mod outcomes;
 mod removal;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeMap, time::Instant};
 
 use api::{
     JobName, calls,
@@ -22,11 +22,8 @@ use model::{
 use serde_json::{Value, json};
 
 use super::{
-    goal::Goal,
-    project,
-    stop_order::StopOrder,
+    goal::{Goal, time_left},
     targets::{Item, Resolved, Source, resolve},
-    wait::has_crashed,
 };
 use crate::{
     args::{
@@ -34,17 +31,19 @@ use crate::{
             select::{Restart, Scale, Start, Stop},
             targets::Name,
             update::Rollback,
+            wait_options::WaitOptions,
         },
         values::names::Target,
     },
     commands::{
         jobs::run::{print_notes, report},
+        operations::Begun,
         waiting::limited,
     },
     failure::Failure,
-    input::{compose_file::services::dependencies, question::confirm},
     jobfile,
-    output::{self, counted, current_user, printable},
+    output::{self, counted, printable},
+    question::confirm,
     session::Session,
 };
 
@@ -55,7 +54,7 @@ fn about_volumes(done: &Changed) -> &'static str {
     if done.keeps_volumes { "; its volumes are kept (`covey volume ls` lists them)" } else { "" }
 }
 
-pub(crate) async fn stop(mut args: Stop, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn stop(args: Stop, session: &Session) -> Result<(), Failure> {
     if args.here {
         let Some(late) = limited(args.wait.timeout, stop_here(&args.targets.names, session)).await? else {
             return Ok(());
@@ -67,16 +66,28 @@ pub(crate) async fn stop(mut args: Stop, session: &Session) -> Result<(), Failur
     // Stopping a stack twice is no error, just as for a job.
     resolved.narrow("is active", |item| item.source != Source::Selector || !item.has_ended())?;
     let mut outcomes = Outcomes::new(&resolved, session);
-    let targets: Vec<Target> = resolved.targets().cloned().collect();
-    let order = StopOrder::of(&targets, &resolved, session).await?;
-    let report = |target: &Target, response: Result<Value, Failure>| {
-        outcomes.add(target, response, |done: &Changed| {
-            let state = if done.changed { "stopping" } else { "already stopped" };
-            format!("{target} is {state}{}", about_volumes(done))
-        })
+    let describe = |target: &Target, done: &Changed| {
+        let state = if done.changed { "stopping" } else { "already stopped" };
+        format!("{target} is {state}{}", about_volumes(done))
     };
-    order.stop(&mut args.wait, session, report).await?;
-    outcomes.finish(Goal::Stopped, args.wait).await
+    let mut begun = Vec::new();
+    for stack in &resolved.stacks {
+        let done = session.read(calls::StopStack { stack: stack.clone() }).await?;
+        begun.push(Begun { owner: stack.owner.clone(), id: done.operation, what: "the stop" });
+        outcomes.add_all(done.jobs, describe)?;
+    }
+    for target in resolved.outside_of_stacks() {
+        let response =
+            session.ask(calls::Stop { job: target.job.clone(), index: target.index, prune: false }).await;
+        outcomes.add(target, response, |done: &Changed| describe(target, done))?;
+    }
+    // Until the last stage has begun, the cell refuses to start the stack again.
+    let began = Instant::now();
+    let remaining = || args.wait.timeout.map(|timeout| time_left(timeout, began.elapsed()));
+    for stop in begun {
+        stop.watch(remaining(), |it| !it.has_stages_left, session).await?;
+    }
+    outcomes.finish(Goal::Stopped, WaitOptions { timeout: remaining(), ..args.wait }).await
 }
 
 /// Stops only the copies on this node. The node may be cut off, so the name is not looked up in the cell.
@@ -113,14 +124,21 @@ pub(crate) async fn restart(args: Restart, session: &Session) -> Result<(), Fail
     // A schedule has no tasks of its own.
     let mut schedules = Vec::new();
     for item in &resolved.items {
-        if item.source != Source::Name && !item.has_ended() && is_kind(item, Kind::Batch) {
+        if matches!(item.source, Source::File | Source::Selector)
+            && !item.has_ended()
+            && is_kind(item, Kind::Batch)
+        {
             let details = session.read(calls::ShowJob { job: item.target.job.clone() }).await?;
             schedules.extend(details.schedule.map(|_| item.target.clone()));
         }
     }
     resolved.narrow("has tasks to restart", |item| !item.has_ended() && !schedules.contains(&item.target))?;
     let mut outcomes = Outcomes::new(&resolved, session);
-    for target in resolved.targets() {
+    for stack in &resolved.stacks {
+        let done = session.read(calls::RestartStack { stack: stack.clone() }).await?;
+        outcomes.add_all(done.jobs, |target, _| format!("{target} is restarting"))?;
+    }
+    for target in resolved.outside_of_stacks() {
         let response = session.ask(calls::Restart { job: target.job.clone(), index: target.index }).await;
         outcomes.add(target, response, |_: &Changed| format!("{target} is restarting"))?;
     }
@@ -297,12 +315,6 @@ async fn rerun(target: &Target, session: &Session) -> Result<Value, Failure> {
 
 pub(crate) async fn start(args: Start, session: &Session) -> Result<(), Failure> {
     let mut resolved = resolve(&args.targets, session).await?;
-    let names_services = project::names_only_services(&args.targets);
-    if names_services {
-        let mut targets = args.targets.clone();
-        targets.names.extend(stopped_dependencies(&resolved, session).await?);
-        resolved = resolve(&targets, session).await?;
-    }
     for item in resolved.items.iter().filter(|item| stays_pruned(item)) {
         let name = printable(&item.target.to_string()).into_owned();
         say!(
@@ -315,52 +327,24 @@ pub(crate) async fn start(args: Start, session: &Session) -> Result<(), Failure>
         let name = item.target.job.name.as_str();
         base_name(name) == name && (is_stopped_job(item) || !item.has_ended())
     })?;
-    let mut by_owner = BTreeMap::<&str, Vec<&Target>>::new();
-    let mut others = Vec::new();
-    for item in &resolved.items {
-        if resolved.single().is_none() && is_stopped_job(item) {
-            let owner = item.target.job.owner.as_deref().unwrap_or(current_user());
-            by_owner.entry(owner).or_default().push(&item.target);
-        } else {
-            others.push(&item.target);
-        }
-    }
     let mut outcomes = Outcomes::new(&resolved, session);
-    // An owner's jobs are started in one request, so that the cell orders them by their dependencies.
-    for (owner, targets) in by_owner {
-        let names = targets.iter().map(|target| target.job.name.clone()).collect();
-        let started = session.read(calls::StartAll { names, owner: Some(owner.to_owned()) }).await?;
-        for (target, done) in targets.into_iter().zip(started.items) {
-            outcomes.add(target, Ok(json!(done)), |done: &Changed| describe(target, done))?;
-        }
+    for stack in &resolved.stacks {
+        outcomes.add_all(session.read(calls::StartStack { stack: stack.clone() }).await?.jobs, describe)?;
     }
-    for target in others {
-        let response = start_one(target, names_services, session).await;
+    let mut by_owner = BTreeMap::<Option<String>, Vec<String>>::new();
+    for target in resolved.outside_of_stacks() {
+        let Some(index) = target.index else {
+            by_owner.entry(target.job.owner.clone()).or_default().push(target.job.name.clone());
+            continue;
+        };
+        let response = session.ask(calls::Start { job: target.job.clone(), index }).await;
         outcomes.add(target, response, |done: &Changed| describe(target, done))?;
     }
-    outcomes.finish(Goal::Ready, args.wait).await
-}
-
-/// Returns the stopped jobs that the resolved ones depend on, directly or through others.
-async fn stopped_dependencies(resolved: &Resolved, session: &Session) -> Result<Vec<Name>, Failure> {
-    let mut open: Vec<JobName> = resolved.targets().map(|target| target.job.clone()).collect();
-    let mut seen = BTreeSet::new();
-    let mut stopped = Vec::new();
-    while let Some(job) = open.pop() {
-        if !seen.insert(job.name.clone()) {
-            continue;
-        }
-        let details = match session.read(calls::ShowJob { job: job.clone() }).await {
-            Err(why) if why.is_not_found() => continue,
-            other => other?,
-        };
-        let sibling = |name: &str| JobName { owner: job.owner.clone(), name: name.to_owned() };
-        open.extend(dependencies(&details.document).map(sibling));
-        if details.job.state.is(JobState::Stopped) && resolved.targets().all(|named| named.job != job) {
-            stopped.push(Name::Job(Target { job, index: None }));
-        }
+    // An owner's jobs are started in one request, so that the cell orders them by their dependencies.
+    for (owner, names) in by_owner {
+        outcomes.add_all(session.read(calls::StartAll { names, owner }).await?.items, describe)?;
     }
-    Ok(stopped)
+    outcomes.finish(Goal::Ready, args.wait).await
 }
 
 fn stays_pruned(item: &Item) -> bool {
@@ -370,29 +354,6 @@ fn stays_pruned(item: &Item) -> bool {
 
 fn is_stopped_job(item: &Item) -> bool {
     item.target.index.is_none() && item.summary.as_ref().is_some_and(|job| job.state.is(JobState::Stopped))
-}
-
-/// Starts a job or a task. For a job that is not stopped, starts the tasks that were stopped by their index, and
-/// those that were not restarted after a failure. If the user has named the service, finished tasks start too.
-async fn start_one(target: &Target, is_named_service: bool, session: &Session) -> Result<Value, Failure> {
-    let call = |index| calls::Start { job: target.job.clone(), index };
-    if let Some(index) = target.index {
-        return session.ask(call(index)).await;
-    }
-    let job = calls::StartAll { names: vec![target.job.name.clone()], owner: target.job.owner.clone() };
-    let mut done = session.ask(job).await?["items"][0].clone();
-    if done["changed"] == true {
-        return Ok(done);
-    }
-    let details = session.read(calls::ShowJob { job: target.job.clone() }).await?;
-    for task in details.tasks.iter().filter(|task| task.stopped) {
-        done = session.ask(call(task.index)).await?;
-    }
-    let reruns_finished = is_named_service && details.job.state.is(JobState::Finished);
-    for task in details.tasks.iter().filter(|task| reruns_finished || has_crashed(&details, task)) {
-        done = session.ask(calls::Restart { job: target.job.clone(), index: Some(task.index) }).await?;
-    }
-    Ok(done)
 }
 
 fn describe(target: &Target, done: &Changed) -> String {
@@ -406,7 +367,7 @@ fn describe(target: &Target, done: &Changed) -> String {
 pub(crate) async fn rollback(args: Rollback, session: &Session) -> Result<(), Failure> {
     let (targets, to) = args.split().map_err(Failure::Arguments)?;
     let mut resolved = resolve(&targets, session).await?;
-    resolved.narrow("is active", |item| !item.has_ended())?;
+    resolved.narrow("is active", |item| !item.has_ended() || matches!(item.source, Source::Stack(_)))?;
     let separate = || resolved.items.iter().filter(|item| !matches!(item.source, Source::Stack(_)));
     if to.is_some() && separate().count() + resolved.stacks.len() > 1 {
         let message = "each job and stack has its own numbers: name only one, or leave out the number";

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use api::{
     JobName, calls,
-    documents::job::JobDetails,
-    stacks::stop::{still_active, why_not_stopped},
+    documents::{job::JobDetails, task::Task},
 };
-use model::error::ErrorCode;
+use model::{error::ErrorCode, task::State};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -19,7 +18,7 @@ use crate::{
     },
     commands::waiting::{Step, Waiter},
     failure::Failure,
-    output::current_user,
+    output::{counted, current_user},
     session::Session,
 };
 
@@ -91,11 +90,7 @@ async fn until_down(
 }
 
 /// Returns why the target is not stopped or gone yet, or `None` if it is.
-pub(super) async fn find_obstacle(
-    goal: Goal,
-    target: &Target,
-    session: &Session,
-) -> Result<Option<String>, Failure> {
+async fn find_obstacle(goal: Goal, target: &Target, session: &Session) -> Result<Option<String>, Failure> {
     match session.read(calls::ShowJob { job: target.job.clone() }).await {
         Ok(_) if goal == Goal::Gone => Ok(Some("the job still exists".to_owned())),
         Ok(details) => Ok(why_not_stopped(&details, target.index)),
@@ -106,5 +101,49 @@ pub(super) async fn find_obstacle(
             Ok(still_active(tasks.iter().filter(|task| task.job == target.job.name && task.owner == owner)))
         }
         Err(why) => Err(why),
+    }
+}
+
+/// Returns why a job or its task `index` is not stopped yet, or `None` if it is.
+fn why_not_stopped(details: &JobDetails, index: Option<u32>) -> Option<String> {
+    let tasks = || details.tasks.iter().filter(move |task| index.is_none_or(|index| task.index == index));
+    let stays_down = |task: &Task| task.stopped || task.state.is(State::Succeeded);
+    let has_ended = details.job.has_ended() || (tasks().next().is_some() && tasks().all(stays_down));
+    if details.coverage.stale {
+        return Some("no placer is available to report its state".to_owned());
+    }
+    still_active(tasks()).or_else(|| (!has_ended).then(|| "it has not been stopped".to_owned()))
+}
+
+/// Counts the tasks whose containers have not exited, if there are any.
+fn still_active<'a>(tasks: impl Iterator<Item = &'a Task>) -> Option<String> {
+    let is_down = |state: State| state.is_final() || state == State::Pending;
+    let active = tasks.filter(|task| !task.state.known().copied().is_some_and(is_down)).count();
+    (active > 0).then(|| format!("{} left", counted(active, "task")))
+}
+
+#[cfg(test)]
+mod tests {
+    use api::documents::job::JobState;
+
+    use super::*;
+
+    #[test]
+    fn a_job_is_stopped_only_when_its_containers_have_exited() {
+        let task = Task { state: State::Stopping.into(), ..Task::default() };
+        let mut details = JobDetails { tasks: vec![task], ..JobDetails::default() };
+        details.job.state = JobState::Stopped.into();
+        assert_eq!(why_not_stopped(&details, None).as_deref(), Some("1 task left"));
+        details.tasks.clear();
+        assert_eq!(why_not_stopped(&details, None), None);
+    }
+
+    #[test]
+    fn a_task_that_waits_for_a_node_is_not_stopped() {
+        let task = Task { state: State::Pending.into(), ..Task::default() };
+        let mut details = JobDetails { tasks: vec![task], ..JobDetails::default() };
+        assert!(why_not_stopped(&details, Some(0)).is_some());
+        details.tasks[0].stopped = true;
+        assert_eq!(why_not_stopped(&details, Some(0)), None);
     }
 }

@@ -64,10 +64,8 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
         return Err(Failure::Arguments(
             "options such as --stack, --profile and --env-file are only for Compose files".into(),
         ));
-    } else if args.overwrite || args.keep_changes || args.message.is_some() {
-        return Err(Failure::Arguments(
-            "--overwrite, --keep-changes and --message are only for Compose files".into(),
-        ));
+    } else if args.keep_changes || args.message.is_some() {
+        return Err(Failure::Arguments("--keep-changes and --message are only for Compose files".into()));
     } else {
         let jobs = configuration::read(&args.sources, &args.allow_read, &sets, session).await?;
         Prepared { jobs, ..Prepared::default() }
@@ -109,8 +107,7 @@ pub(super) async fn send(
         let name = JobName { owner: args.owner.clone(), name: file.job.name.clone() };
         // Compare and set: the change fails if somebody else changes the job after this read.
         let current = if args.create { None } else { read_current(&name, session).await? };
-        let tasks =
-            current.iter().flat_map(|job| job.tasks.iter().filter(|task| wait::has_crashed(job, task)));
+        let tasks = current.iter().flat_map(|job| job.tasks.iter().filter(|task| job.has_crashed(task)));
         crashed.push(Vec::from_iter(tasks.map(|task| task.index)));
         // Without a version to compare against, the agent refuses to change an existing job.
         let read = current.and_then(|job| job.read);

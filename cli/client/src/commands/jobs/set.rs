@@ -7,12 +7,12 @@ use api::{
     documents::{
         change::{Submitted, SubmittedAll},
         diff::Diff,
-        job::JobDetails,
+        job::{JobDetails, JobState, JobSummary},
     },
 };
 use model::{
     error::{ErrorCode, Refusal},
-    job::Job,
+    job::{Job, Kind},
 };
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ use super::{
     change::{Outcomes, confirm_second_writer},
     goal::{Goal, time_left},
     run::{print_notes, report},
-    targets::{Resolved, resolve},
+    targets::{Item, Resolved, resolve},
     wait,
 };
 use crate::{
@@ -46,7 +46,7 @@ struct Edit {
 pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
     let (targets, values) = args.split().map_err(Failure::Arguments)?;
     let mut resolved = resolve(&targets, session).await?;
-    resolved.narrow("is active", |item| args.again || !item.has_ended())?;
+    resolved.narrow("is active", |item| args.again || !item.has_ended() || is_stopped_service(item))?;
     if args.dry_run {
         return preview(&resolved, &values, session).await;
     }
@@ -72,14 +72,16 @@ pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
         print_notes(&submitted.notes);
         let response = response.map(|submitted| json!(submitted));
         outcomes.add(&target, response, |done: &Submitted| report(&target.to_string(), done))?;
-        awaited.push(wait::Target::of(&job, target.job, submitted.version));
+        if !resolved.items.iter().any(|item| item.target == target && is_stopped_service(item)) {
+            awaited.push(wait::Target::of(&job, target.job, submitted.version));
+        }
     }
     let waiting = outcomes.follow_releases(args.wait).await?;
     if !waiting.wait || !outcomes.all_accepted() {
         return outcomes.finish(Goal::Ready, waiting).await;
     }
     // Wait for the submitted versions, so that an automatic rollback counts as a failure.
-    if resolved.single().is_some() {
+    if resolved.single().is_some() && !awaited.is_empty() {
         return wait::until_settled(awaited, waiting.timeout, session).await;
     }
     let began = Instant::now();
@@ -91,6 +93,12 @@ pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
     let timeout = waiting.timeout.map(|timeout| time_left(timeout, began.elapsed()));
     wait::announce(&settled, timeout, session).await?;
     outcomes.finish(Goal::Ready, WaitOptions::default()).await
+}
+
+/// Such a job gets its change, and stays stopped.
+fn is_stopped_service(item: &Item) -> bool {
+    let is_stopped = |job: &JobSummary| job.state.is(JobState::Stopped) && !job.kind.is(Kind::Batch);
+    item.summary.as_ref().is_some_and(|job| is_stopped(job) && !job.pruned)
 }
 
 /// Submits the edits of a stack as one deployment, which `covey rollback STACK` can undo as a whole. Returns a result
@@ -105,7 +113,7 @@ async fn submit_together(
     let is_like_first =
         |edit: &Edit| edit.call.owner == first.owner && edit.call.keep_images == first.keep_images;
     // Only the submission of a single job runs an ended job again.
-    let has_ended_job = resolved.items.iter().any(|item| item.has_ended());
+    let has_ended_job = resolved.items.iter().any(|item| item.has_ended() && !is_stopped_service(item));
     if resolved.stacks.is_empty() || has_ended_job || !edits.iter().all(is_like_first) {
         return Ok(Vec::new());
     }

@@ -7,18 +7,16 @@ use api::{
     calls::{self, ReleaseInputs},
 };
 use compose::Predecessor;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::once::service::check_no_one_off_copy;
 use crate::{
-    args::{Run, jobs::select::WithVolumes},
-    commands::volumes::removal::Removal,
+    args::Run,
     failure::Failure,
     input::{
         compose_file::{self, Converted, Places, Purpose, Request},
         configuration::{self, Described},
     },
-    output::{self, current_user, printable},
     session::Session,
 };
 
@@ -111,44 +109,4 @@ async fn replace_predecessors(
         }
     }
     Ok(replaced)
-}
-
-/// Deletes the secrets that a stack's file has set. This comes before the removal of its jobs, so that the command can be
-/// repeated after a failure.
-pub(super) async fn remove_secrets(stack: &JobName, session: &Session) -> Result<(), Failure> {
-    let key = stack.key(current_user());
-    let secrets = session.read(calls::ListSecrets {}).await?.items;
-    for secret in secrets.iter().filter(|secret| secret.is_of(&key)) {
-        let name = printable(&secret.name);
-        // The cell may have the only copy of a value that did not come from the file.
-        if !secret.by_run {
-            say!(
-                "the secret {name} stays, because the stack's file has not set it; `covey secret rm {name}` deletes it"
-            );
-            continue;
-        }
-        let secret = JobName { owner: stack.owner.clone(), name: secret.name.clone() };
-        match session.ask(calls::RemoveSecret { secret }).await {
-            Ok(_) => say!("the secret {name} is deleted"),
-            Err(Failure::Refused(why)) => say!("the secret {name} stays: {}", printable(&why.message)),
-            Err(why) => return Err(why),
-        }
-    }
-    Ok(())
-}
-
-/// Handles a stack that has no jobs. Its volumes may have outlived them.
-pub(super) async fn remove_leftover_volumes(
-    stack: &JobName,
-    data: WithVolumes,
-    session: &Session,
-) -> Result<(), Failure> {
-    let removal = Removal::of_jobs(&[], std::slice::from_ref(stack), data.yes, session).await?;
-    let removed = removal.carry_out(session).await?;
-    if removed.is_empty() {
-        return Err(Failure::not_found("there is no such stack", "`covey stack ls` lists them"));
-    }
-    let owner = stack.owner.as_deref().unwrap_or(current_user());
-    let document = json!({"name": stack.name, "owner": owner, "jobs": [], "changed": true});
-    session.out.print_either(&document, &removed.iter().map(output::volumes_removed).collect::<String>())
 }

@@ -72,6 +72,18 @@ impl Resolved {
         self.items.iter().map(|item| &item.target)
     }
 
+    /// The targets that belong to none of [`Resolved::stacks`], for a verb that handles each stack as a whole.
+    pub(crate) fn outside_of_stacks(&self) -> impl Iterator<Item = &Target> {
+        self.items.iter().filter(|item| !self.is_in_named_stack(item)).map(|item| &item.target)
+    }
+
+    pub(crate) fn is_in_named_stack(&self, item: &Item) -> bool {
+        let is_member = |stack: &JobName| {
+            item.summary.as_ref().is_some_and(|job| job.is_member_of(&stack.key(current_user())))
+        };
+        self.stacks.iter().any(is_member)
+    }
+
     /// Drops the jobs of stacks, files and selectors to which a verb does not apply. A job that the user named stays,
     /// so that the cell explains what is wrong. `condition` completes "none of these jobs …".
     pub(crate) fn narrow(&mut self, condition: &str, applies: impl Fn(&Item) -> bool) -> Result<(), Failure> {

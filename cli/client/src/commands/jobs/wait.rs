@@ -47,7 +47,7 @@ use crate::{
     session::Session,
 };
 
-pub(crate) use self::progress::{Target, has_crashed};
+pub(crate) use self::progress::Target;
 
 /// How long to wait for an active placer that knows the new version.
 const PLACER_TIMEOUT: Duration = Duration::from_secs(10);

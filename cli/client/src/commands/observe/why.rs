@@ -20,7 +20,7 @@ use crate::{
     },
     commands::{
         jobs::{targets, wait::diagnosis},
-        stacks,
+        operations, stacks,
     },
     document,
     failure::Failure,
@@ -77,9 +77,15 @@ async fn explain(
     let releases = stacks::failed_releases(&resolved, session).await;
     let mut sections = describe_followed(troubled);
     sections.extend(releases.iter().map(output::stacks::outcome));
+    let keys = resolved.targets().map(|target| target.job.key(output::current_user()));
+    let open = operations::open_on(&keys.map(|key| (key.owner, key.name)).collect::<Vec<_>>(), session).await;
+    sections.extend(open.iter().map(output::stacks::operation));
     let with_releases = |mut document: Value| {
         if let Some(fields) = document.as_object_mut().filter(|_| !releases.is_empty()) {
             fields.insert("failed_releases".to_owned(), json!(releases));
+        }
+        if let Some(fields) = document.as_object_mut().filter(|_| !open.is_empty()) {
+            fields.insert("operations".to_owned(), json!(open));
         }
         if let Some(fields) = document.as_object_mut().filter(|_| !troubled.is_empty()) {
             fields.insert("followed".to_owned(), json!(troubled));

@@ -20,8 +20,9 @@ use crate::{
     context::remembered_owner,
     document,
     failure::Failure,
-    input::{compose_file::stored::check_owner, question::confirm},
+    input::compose_file::stored::check_owner,
     output::printable,
+    question::confirm,
     session::Session,
 };
 

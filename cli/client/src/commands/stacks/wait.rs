@@ -29,7 +29,7 @@ use crate::{
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to keep trying while no node responds.
-pub(super) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until a release is done, or until it has failed and its rollback is complete.
 ///

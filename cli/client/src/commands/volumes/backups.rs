@@ -1,6 +1,13 @@
 //! `covey volume backup`, `backups` and `restore`.
 
-use api::{JobName, backups::DataSource, calls, documents::backups::Backup};
+use std::collections::BTreeSet;
+
+use api::{
+    JobName,
+    backups::DataSource,
+    calls::{self, RestoredTask},
+    documents::backups::Backup,
+};
 use model::error::ErrorCode;
 use serde_json::{Value, json};
 
@@ -10,6 +17,7 @@ use crate::{
         values::names::{DataName, Target, TaskName},
         volumes::Restore,
     },
+    commands::operations::Begun,
     document,
     failure::Failure,
     output::{self, joined},
@@ -106,29 +114,14 @@ pub(super) async fn find(
     Ok(found.into_iter().next())
 }
 
-/// Refuses a backup whose restore would not do what the user has asked for.
-fn check_backup(holder: &Holder, backup: Option<Backup>) -> Result<Backup, Failure> {
-    let task = &holder.task;
-    let Some(backup) = backup else {
-        let message = format!("the store has no backup of the volumes of {task} that matches");
-        let hint = format!("`covey volume backups {task}` lists its backups");
-        return Err(Failure::not_found(message, &hint));
-    };
-    if backup.is_dump {
-        let message = format!("the backup {:.8} is a dump, which cannot replace a volume", backup.id);
-        let hint =
-            format!("`covey volume restore {task} --to DIR` fetches it; restore the other tasks by name");
-        return Err(Failure::new(ErrorCode::Invalid, message, Some(&hint)));
-    }
-    let Some(named) = &holder.named else { return Ok(backup) };
+/// Refuses a backup whose restore would replace other volumes than the user has named.
+fn check_named_volumes(task: &TaskName, named: &BTreeSet<String>, backup: &Backup) -> Result<(), Failure> {
     if let Some(missing) = named.iter().find(|name| !backup.names.contains(name)) {
         return Err(Failure::Arguments(format!("the backup {:.8} has no volume {missing}", backup.id)));
     }
-    let mut others = holder.volumes.clone();
-    others.extend(backup.names.iter().cloned());
-    others.retain(|name| !named.contains(name));
+    let others: Vec<&String> = backup.names.iter().filter(|name| !named.contains(*name)).collect();
     if others.is_empty() {
-        return Ok(backup);
+        return Ok(());
     }
     let message = format!("a restore replaces all volumes of {task}, including {}", joined(&others, ", "));
     let hint = format!("name {task} to restore them all, or fetch the files that you need with --to DIR");
@@ -176,75 +169,38 @@ async fn destinations(
 pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     let Restore { name, backup: id, on, replace, into, .. } = args;
     let selection = Selection::of(&name, session).await?;
-    let call = |source: &TaskName, task: &TaskName, backup: Option<String>| calls::RestoreVolumes {
-        job: task.job.clone(),
-        index: task.index,
-        from: (source != task).then(|| DataSource {
-            job: source.job.clone(),
-            index: source.index,
-            live: false,
-        }),
-        backup,
-        on: on.clone(),
-        replace,
-    };
-    // The volumes of a task are not replaced by a backup that is older than its newest dump, unless that is named.
-    let fits = |backup: &Backup| into.is_none() || !backup.is_dump;
-    let tasks = match &into {
+    let destinations = match &into {
         Some(into) => destinations(&selection, into, session).await?,
         None => selection.holders.iter().map(|holder| holder.task.clone()).collect(),
     };
-    if let Some(holder) = selection.single() {
-        let mut id = id;
-        if holder.named.is_some() {
-            let backup = find(holder, id.as_deref(), fits, session).await?;
-            id = Some(check_backup(holder, backup)?.id);
-        }
-        return session.show(call(&holder.task, &tasks[0], id), output::volumes_restored).await;
-    }
-    if id.is_some() && tasks.len() > 1 {
+    if id.is_some() && destinations.len() > 1 {
         let message = format!("a backup belongs to one task; name it, as in {}", selection.holders[0].task);
         return Err(Failure::Arguments(message));
     }
-    let mut planned = Vec::new();
-    let mut items = Vec::new();
-    let mut failed = Vec::new();
-    for (holder, task) in selection.holders.iter().zip(&tasks) {
-        let check = async {
-            let backup = find(holder, id.as_deref(), fits, session).await?;
-            let backup = check_backup(holder, backup)?;
-            session.ask(calls::CheckRestore { job: task.job.clone(), index: task.index, replace }).await?;
-            Ok::<Backup, Failure>(backup)
-        };
-        match check.await {
-            Ok(backup) => planned.push(call(&holder.task, task, Some(backup.id))),
-            Err(why) => {
-                items.push(report(task, "restore", &why));
-                failed.push(task);
+    let owner = destinations.first().and_then(|task| task.job.owner.clone());
+    let mut tasks = Vec::new();
+    for (holder, task) in selection.holders.iter().zip(destinations) {
+        let mut backup = id.clone();
+        if let Some(named) = &holder.named {
+            // The volumes of a task are not replaced by a backup that is older than its newest dump, unless that is named.
+            let found =
+                find(holder, id.as_deref(), |backup| into.is_none() || !backup.is_dump, session).await?;
+            if let Some(found) = found.filter(|backup| !backup.is_dump) {
+                check_named_volumes(&holder.task, named, &found)?;
+                backup = Some(found.id);
             }
         }
+        let TaskName { job, index } = holder.task.clone();
+        let from = (holder.task != task).then_some(DataSource { job, index, live: false });
+        tasks.push(RestoredTask { job: task.job.name, index: task.index, from, backup, on: on.clone() });
     }
-    if !failed.is_empty() {
-        session.out.print_items(&items, false)?;
-        return sum_up(&failed, "nothing was restored, because of");
+    let begun = session.read(calls::RestoreAll { owner: owner.clone(), tasks, replace }).await?;
+    let ended =
+        Begun { owner, id: Some(begun.id), what: "the restore" }.watch(None, |_| false, session).await?;
+    for done in &ended.restored {
+        session.out.print_unless_json(&output::volumes_restored(done))?;
     }
-    for (call, task) in planned.into_iter().zip(&tasks) {
-        // After a failure, the remaining tasks keep their data.
-        if !failed.is_empty() {
-            failed.push(task);
-            continue;
-        }
-        match session.ask(call).await {
-            Ok(done) => {
-                session.out.print_unless_json(&output::volumes_restored(&document::read(&done)?))?;
-                items.push(done);
-            }
-            Err(why) => {
-                items.push(report(task, "restore", &why));
-                failed.push(task);
-            }
-        }
-    }
-    session.out.print_items(&items, false)?;
-    sum_up(&failed, "not restored")
+    ended.notes.iter().for_each(|note| say!("note: {}", output::printable(note)));
+    let items: Vec<Value> = ended.restored.iter().map(|done| json!(done)).collect();
+    session.out.print_items(&items, selection.single().is_some())
 }

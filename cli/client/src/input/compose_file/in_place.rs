@@ -19,7 +19,7 @@ use ledger::stacks::NodeFolder;
 
 use super::within;
 use crate::{
-    args::jobs::stack::ComposeOptions, failure::Failure, input::question::confirm, output::printable,
+    args::jobs::stack::ComposeOptions, failure::Failure, output::printable, question::confirm,
     session::Session,
 };
 

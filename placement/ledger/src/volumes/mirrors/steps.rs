@@ -188,6 +188,7 @@ impl Ledger {
         let original = self.volumes.get(key);
         let names = original.map(|record| record.copy.names.clone()).unwrap_or_default();
         let record = VolumeRecord {
+            images: Vec::new(),
             copy: VolumeCopy { node, generation: Generation::default(), names },
             node_name: self.member_name(node),
             stack: None,

@@ -62,6 +62,20 @@ impl<'a> Outcomes<'a> {
         text.lines().try_for_each(|line| self.session.out.print_unless_json(&printable(line)))
     }
 
+    /// Records the response to one change of several jobs.
+    pub(crate) fn add_all(
+        &mut self,
+        jobs: Vec<Changed>,
+        describe: impl Fn(&Target, &Changed) -> String,
+    ) -> Result<(), Failure> {
+        for done in jobs {
+            let owner = Some(done.owner.clone()).filter(|owner| owner != current_user());
+            let target = Target { job: JobName { owner, name: done.name.clone() }, index: None };
+            self.add(&target, Ok(json!(done)), |done: &Changed| describe(&target, done))?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn all_accepted(&self) -> bool {
         self.rejected == 0
     }
@@ -92,7 +106,9 @@ impl<'a> Outcomes<'a> {
         if self.all_accepted() {
             wait_for(goal, &self.accepted, wait, self.session).await?;
         }
-        self.session.out.print_items(&self.documents, self.is_single)?;
+        // The dependencies that a start has included follow the job that the user has named.
+        let shown = if self.is_single { self.documents.len().min(1) } else { self.documents.len() };
+        self.session.out.print_items(&self.documents[..shown], self.is_single)?;
         if self.all_accepted() { Ok(()) } else { Err(Failure::jobs_not_changed(self.rejected)) }
     }
 }

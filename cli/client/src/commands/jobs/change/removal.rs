@@ -1,13 +1,15 @@
 //! `covey rm`.
 
+use std::{collections::BTreeMap, time::Instant};
+
 use api::{
     JobName, calls,
     documents::{change::Changed, job::JobSummary},
-    stacks,
 };
 use jobtext::source::is_yaml;
-use ledger::stacks::{FOLLOWER_SUFFIX, follower_of};
-use model::{ids::base_name, job::stack::STACK_LABEL};
+use ledger::stacks::FOLLOWER_SUFFIX;
+use model::{error::ErrorCode, ids::base_name, job::stack::STACK_LABEL};
+use serde_json::json;
 
 use super::{Outcomes, about_volumes};
 use crate::{
@@ -17,98 +19,118 @@ use crate::{
     },
     commands::{
         jobs::{
-            goal::{Goal, wait_for},
-            stack,
-            stop_order::StopOrder,
+            goal::{Goal, time_left},
             targets::{Item, Resolved, Source, read_files, resolve_among},
         },
-        volumes::removal::Removal,
+        operations::Begun,
+        volumes::removal::confirm_deletion,
     },
     failure::Failure,
-    output::{current_user, volumes_removed},
+    output::{current_user, printable, volumes_removed},
     session::Session,
 };
 
-/// The volumes are deleted last, so that they stay if a job cannot be removed.
 pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
     if args.targets.is_empty() {
         return Err(Failure::Arguments("name a job, a stack or a file, or use -l".to_owned()));
     }
     args.targets.check_whole_jobs().map_err(Failure::Arguments)?;
     let jobs = session.read(calls::ListJobs {}).await?.items;
-    if let Some(stack) = removed_stack(&args, &jobs, session).await? {
-        let follower = follower_of(&stack.key(current_user()));
-        if jobs.iter().any(|job| job.owner == follower.owner && job.name == follower.name) {
-            check_not_followed(&stack, session).await?;
-        }
-        if args.data.volumes {
-            return stack::remove_leftover_volumes(&stack, args.data, session).await;
-        }
-    }
-    let mut resolved = resolve_among(&args.targets, &jobs, session).await?;
+    let mut resolved = match (
+        resolve_among(&args.targets, &jobs, session).await,
+        removed_stack(&args, &jobs, session).await?,
+    ) {
+        (unresolved, Some(stack)) => match remove_leftovers(&stack, &args, session).await {
+            Err(why) if why.is_not_found() && !args.data.volumes => unresolved?,
+            removed => return removed,
+        },
+        (resolved, None) => resolved?,
+    };
     if args.ended && !resolved.items.iter().all(Item::has_ended) {
-        // The active jobs still need the stack's secrets.
         resolved.stacks.clear();
         resolved.narrow("has ended", Item::has_ended)?;
-    }
-    for stack in &resolved.stacks {
-        check_not_followed(stack, session).await?;
-    }
-    // Otherwise, `--force` would stop a follower that it then cannot remove.
-    for item in resolved.items.iter().filter(|item| item.source == Source::Name) {
-        if let Some(name) = item.target.job.name.strip_suffix(FOLLOWER_SUFFIX) {
-            let stack = JobName { owner: item.target.job.owner.clone(), name: name.to_owned() };
-            check_not_followed(&stack, session).await?;
-        }
     }
     if !args.force {
         spare_active_jobs(&mut resolved, &args, &jobs)?;
     }
-    let names: Vec<JobName> = resolved.targets().map(|target| target.job.clone()).collect();
-    let volumes = match args.data.volumes {
-        true => Removal::of_jobs(&names, &resolved.stacks, args.data.yes, session).await?,
-        false => Removal::default(),
-    };
-    stop_and_wait(&resolved, &args, session).await?;
-    for stack in &resolved.stacks {
-        stack::remove_secrets(stack, session).await?;
-    }
     // Removing a schedule removes its runs, so runs that were named too must go first.
     resolved.items.sort_by_key(|item| base_name(&item.target.job.name) == item.target.job.name);
+
+    let mut removals: Vec<_> = resolved.stacks.iter().map(|stack| of_stack(stack, &args)).collect();
+    let mut by_owner = BTreeMap::<Option<String>, Vec<String>>::new();
     let mut outcomes = Outcomes::new(&resolved, session);
-    let mut keeps_volumes = false;
-    for target in resolved.targets() {
-        let response = session.ask(calls::DeleteJob { job: target.job.clone() }).await;
-        outcomes.add(target, response.map_err(|why| with_force_hint(why, target)), |done: &Changed| {
-            keeps_volumes |= done.keeps_volumes && !args.data.volumes;
-            format!("{target} is removed{}", if args.data.volumes { "" } else { about_volumes(done) })
-        })?;
-    }
-    if outcomes.all_accepted() {
-        for removed in volumes.carry_out(session).await? {
-            say!("{}", volumes_removed(&removed).trim_end());
+    for item in resolved.items.iter().filter(|item| !resolved.is_in_named_stack(item)) {
+        let Target { job, .. } = &item.target;
+        let may_stop = args.force || item.source == Source::File;
+        // The containers of a stopped job may still be exiting.
+        let takes_time = if item.has_ended() { may_stop || args.data.volumes } else { may_stop };
+        if takes_time && item.summary.is_some() {
+            by_owner.entry(job.owner.clone()).or_default().push(job.name.clone());
+            continue;
         }
+        let response = session.ask(calls::DeleteJob { job: job.clone() }).await;
+        outcomes.add(
+            &item.target,
+            response.map_err(|why| with_force_hint(why, item)),
+            |done: &Changed| describe(&item.target, done),
+        )?;
     }
-    for stack in resolved.stacks.iter().filter(|_| keeps_volumes) {
-        let call = calls::ListVariables { stack: stack.clone(), release: None, show_env: false };
-        if session.try_read(call).await.is_some_and(|variables| !variables.items.is_empty()) {
-            say!(
-                "the variables of {stack} stay until its volumes are deleted, because the data may need them"
-            );
-        }
-    }
-    let has_waited = resolved.items.iter().all(|item| is_stopped_first(item, &args));
-    outcomes.finish(Goal::Gone, if has_waited { WaitOptions::default() } else { args.wait }).await
+    let has_deleted_at_once = removals.is_empty() && by_owner.is_empty();
+    // The volumes stay if a job could not be removed.
+    let volumes = args.data.volumes && outcomes.all_accepted();
+    removals.extend(by_owner.into_iter().map(|(owner, names)| calls::RemoveJobs {
+        owner,
+        stack: None,
+        names,
+        volumes,
+    }));
+    outcomes.add_all(carry_out(removals, &args, session).await?, describe)?;
+    outcomes.finish(Goal::Gone, if has_deleted_at_once { args.wait } else { WaitOptions::default() }).await
 }
 
-async fn check_not_followed(stack: &JobName, session: &Session) -> Result<(), Failure> {
-    let shown = session.try_read(calls::ShowFollowing { stack: stack.clone() }).await;
-    let Some(shown) = shown else { return Ok(()) };
-    Ok(stacks::remove::check_not_followed(stack, &shown.document)?)
+fn of_stack(stack: &JobName, args: &Rm) -> calls::RemoveJobs {
+    let JobName { owner, name } = stack.clone();
+    calls::RemoveJobs { owner, stack: Some(name), names: Vec::new(), volumes: args.data.volumes }
 }
 
-fn is_stopped_first(item: &Item, args: &Rm) -> bool {
-    args.force || matches!(item.source, Source::Stack(_) | Source::File)
+fn describe(target: &Target, done: &Changed) -> String {
+    format!("{target} is removed{}", about_volumes(done))
+}
+
+/// Begins the removals, waits for their end, and returns the removed jobs.
+async fn carry_out(
+    removals: Vec<calls::RemoveJobs>,
+    args: &Rm,
+    session: &Session,
+) -> Result<Vec<Changed>, Failure> {
+    let mut volumes = Vec::new();
+    for calls::RemoveJobs { owner, stack, names, .. } in removals.iter().filter(|it| it.volumes).cloned() {
+        volumes.extend(session.read(calls::PlanRemoval { owner, stack, names }).await?.list.items);
+    }
+    confirm_deletion(&volumes, args.data.yes)?;
+    let mut begun = Vec::new();
+    for call in removals {
+        begun.push((call.owner.clone(), session.read(call).await?));
+    }
+    let began = Instant::now();
+    let mut jobs = Vec::new();
+    for (owner, done) in begun {
+        let timeout = args.wait.timeout.map(|timeout| time_left(timeout, began.elapsed()));
+        let removal = Begun { owner, id: done.operation, what: "the removal" };
+        let ended = removal.watch(timeout, |_| false, session).await?;
+        ended.deleted.iter().for_each(|removed| say!("{}", volumes_removed(removed).trim_end()));
+        done.notes.iter().chain(&ended.notes).for_each(|note| say!("{}", printable(note)));
+        jobs.extend(done.jobs);
+    }
+    Ok(jobs)
+}
+
+/// Handles a stack that has no jobs. Its volumes may have outlived them, or their deletion may be stuck.
+async fn remove_leftovers(stack: &JobName, args: &Rm, session: &Session) -> Result<(), Failure> {
+    carry_out(vec![of_stack(stack, args)], args, session).await?;
+    let owner = stack.owner.as_deref().unwrap_or(current_user());
+    let document = json!({"name": stack.name, "owner": owner, "jobs": [], "changed": true});
+    session.out.print_either(&document, &format!("{stack} is removed"))
 }
 
 /// Returns the only target if no job has its name or belongs to it. A stack's volumes outlive its jobs.
@@ -152,26 +174,15 @@ fn spare_active_jobs(resolved: &mut Resolved, args: &Rm, jobs: &[JobSummary]) ->
     resolved.narrow("has ended; --force also removes active jobs", |item| !is_spared(item))
 }
 
-/// Stops the jobs of stacks and files, or all jobs with `--force`, and waits until their containers have exited.
-async fn stop_and_wait(resolved: &Resolved, args: &Rm, session: &Session) -> Result<(), Failure> {
-    let mut stopping = Vec::new();
-    for item in &resolved.items {
-        if is_stopped_first(item, args) {
-            stopping.push(item.target.clone());
+/// Replaces the cell's advice to stop an active job first.
+fn with_force_hint(failure: Failure, item: &Item) -> Failure {
+    let is_follower = item.target.job.name.ends_with(FOLLOWER_SUFFIX);
+    match failure {
+        Failure::Refused(refusal)
+            if refusal.code == ErrorCode::Conflict && !item.has_ended() && !is_follower =>
+        {
+            refusal.with_hint(&format!("`covey rm --force {}` stops it first", item.target)).into()
         }
+        other => other,
     }
-    let mut waiting = WaitOptions { wait: true, ..args.wait };
-    let order = StopOrder::of(&stopping, resolved, session).await?;
-    order.stop(&mut waiting, session, |_, response| response.map(drop)).await?;
-    wait_for(Goal::Stopped, &stopping, waiting, session).await
-}
-
-/// Replaces the advice to stop the job. Other conflicts keep their hints.
-fn with_force_hint(mut failure: Failure, target: &Target) -> Failure {
-    if let Failure::Refused(refusal) = &mut failure
-        && refusal.hint.as_deref().is_some_and(|hint| hint.starts_with("stop it first"))
-    {
-        refusal.hint = Some(format!("`covey rm --force {target}` stops it first"));
-    }
-    failure
 }

@@ -6,7 +6,7 @@ use api::{
     JobName,
     documents::{
         job::{JobDetails, SettledState},
-        task::{Condition, Task},
+        task::Task,
     },
 };
 use ledger::UpdateState;
@@ -147,11 +147,6 @@ fn has_database_port(details: &JobDetails) -> bool {
     ports.any(|port| DATABASE_PORTS.contains(&port))
 }
 
-/// Whether the task belongs to a Compose service with `restart: "no"`, and has finished with an error.
-pub(crate) fn has_crashed(details: &JobDetails, task: &Task) -> bool {
-    !details.job.kind.is(Kind::Batch) && task.condition.is(Condition::Failed) && task.exit.is_some()
-}
-
 fn is_closed(task: &Task) -> bool {
     task.state.is(State::Running) && !task.ports.is_empty() && !task.ready
 }
@@ -190,7 +185,7 @@ impl Progress {
         // covey follows a change of the proxy with a version that has the derived variables.
         let is_replaced = job.version > target.version && target.job.name != PROXY_JOB;
         let crashed =
-            details.tasks.iter().find(|task| has_crashed(details, task) && target.is_current(task.version));
+            details.tasks.iter().find(|task| details.has_crashed(task) && target.is_current(task.version));
         let verdict = match settled.state.known() {
             _ if is_replaced => Verdict::Never(Some(format!(
                 "version {} was replaced by version {}, which somebody else has submitted",
