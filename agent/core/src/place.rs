@@ -6,8 +6,8 @@
 //!
 //! - `session` applies the nodes' reports, and `link` and `timeouts` decide when a silent node is gone.
 //! - `instruct` executes a plan. `brake` limits replacements, and `rebalance` starts moves to returned nodes.
-//! - `strict` (leases of strict singletons), `workers`, `storage`, `resources`, `releases`, `operations`, `schedules`,
-//!   `freeze` and `services` each keep one more thing up to date.
+//! - `strict` (leases of strict singletons), `workers`, `storage`, `resources`, `releases`, `operations`, `one_off`,
+//!   `schedules`, `freeze` and `services` each keep one more thing up to date.
 //! - `status`, `jobs` and `preview` serve user queries. `leaderless` does so while no placer is active.
 //! - `lease` decides when this node is the placer, which needs an applied activation and a recent quorum
 //!   (PROTOCOL activation, placer-lease). The agent sends `Activated` and `Deposed` accordingly, and other
@@ -23,6 +23,7 @@ pub mod lease;
 mod link;
 pub mod node_liveness;
 mod node_times;
+mod one_off;
 mod operations;
 mod preview;
 mod rebalance;
@@ -204,6 +205,7 @@ struct Active {
     schedules: schedules::Schedules,
     releases: releases::ReleaseReviews,
     operations: operations::OperationReviews,
+    one_offs: one_off::OneOffs,
     losses: brake::Losses,
     returns: rebalance::Returns,
     singletons: strict::Singletons,
@@ -322,6 +324,7 @@ impl PlacerCore {
 
         // 4. Stages 2 and 3 may close the session of an offer that waits for the ledger, so such offers are released
         // only now. If one is withdrawn instead, the plan must place its task again.
+        has_changed |= active.release_one_offs();
         has_changed |= active.release_held_offers();
 
         // 5. The view is now up to date, so one round of planning covers all changes.
@@ -344,6 +347,8 @@ impl PlacerCore {
         active.review_releases(now, needs_plan || effect == Effect::Shown);
         // An operation waits for the copies that the plan has stopped.
         active.review_operations(now, needs_plan || effect == Effect::Shown);
+        // The plan may have offered a one-off command for the first or for a second time.
+        active.review_one_offs(now, needs_plan);
         // The plan says which jobs are balanced.
         active.mark_rebalancing(now);
         // The service list reflects the plan's stops and pending tasks.
@@ -440,6 +445,10 @@ impl Active {
         let changed = self.intent.update(&self.ledger, &ledger);
         changed.iter().for_each(|job| self.planner.job_changed(job));
         changed.iter().for_each(|job| self.services.job_changed(job, &self.intent));
+        for job in &changed {
+            let [old, new] = [&self.ledger, &ledger].map(|it| it.jobs.get(job).map(|record| &**record));
+            self.one_offs.job_changed(job, old, new);
+        }
         self.volumes.has_news |= ledger.volumes.differs_from(&self.ledger.volumes)
             || !changed.is_empty() && !ledger.volumes.is_empty();
         self.apply_lost_after(ledger.settings.lost_after_ms);

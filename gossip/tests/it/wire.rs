@@ -92,6 +92,7 @@ fn spec() -> TaskSpec {
         ceilings: None,
         has_admin_storage: false,
         is_recovery: false,
+        at_most_once: false,
     }
 }
 

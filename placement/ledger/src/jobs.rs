@@ -6,6 +6,7 @@ pub(crate) mod current_document;
 pub(crate) mod gang;
 pub(crate) mod index;
 pub(crate) mod leases;
+pub(crate) mod one_off;
 pub(crate) mod origin;
 pub(crate) mod record;
 pub(crate) mod schedule;

@@ -108,6 +108,7 @@ pub use crate::{
         gang::{GangEnd, GangHistory},
         index::JobIndex,
         leases::{Holder, IndexName, Lease, LeaseChanges, Leases},
+        one_off::OneOffStep,
         origin::{MAX_ORIGIN_BYTES, Origin},
         record::{Asked, Completion, FinishedRun, JobRecord, Measured, VersionRecord},
         schedule::{
@@ -549,6 +550,11 @@ pub enum Command {
         after: u32,
         step: OperationStep,
     },
+    /// The placer claims or fails a one-off command.
+    OneOff {
+        uid: Uid,
+        step: OneOffStep,
+    },
     /// Applies all of these commands, or none.
     Together(Vec<Command>),
     /// Begins, renews or removes a copy of a stack.
@@ -700,7 +706,10 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Command::Label { labels, .. } if labels.contains_key(TEST_LABEL) => TEST_LEVEL,
-            Command::Operate(_) | Command::StepOperation { .. } | Command::Together(_) => level::LEVEL_2_2,
+            Command::Operate(_)
+            | Command::StepOperation { .. }
+            | Command::OneOff { .. }
+            | Command::Together(_) => level::LEVEL_2_2,
             Command::Submit(new) if new.keeps_stopped => level::LEVEL_2_2,
             Command::Clock(_)
             | Command::Copy { .. }
@@ -888,6 +897,7 @@ impl Ledger {
             }
             Command::CheckTags { stack, outcomes } => Ok(self.record_tags(at, stack, outcomes)),
             Command::StepRelease { stack, release, step } => Ok(self.step_release(at, stack, *release, step)),
+            Command::OneOff { uid, step } => Ok(self.step_one_off(at, *uid, step)),
             Command::Operate(new) => self.begin_operation(at, new),
             Command::StepOperation { id, after, step } => Ok(self.step_operation(at, *id, *after, step)),
             Command::Copy { stack, step } => self.step_copy(at, stack, step),

@@ -154,6 +154,10 @@ pub enum Infeasible {
     RecordingCompletion,
     /// The task waits for the other tasks of its gang, or for their next attempt. The string explains which.
     GangWaits(String),
+    /// A drain waits for a one-off command.
+    OneOffRuns {
+        has_deadline: bool,
+    },
     /// The present stage of the job's update is for nodes with other labels.
     OtherStage,
     /// The task's copy was lost before the new version had passed on any node, so it starts with the old
@@ -295,6 +299,7 @@ impl Infeasible {
                 | Infeasible::Lease { .. }
                 | Infeasible::RecordingCompletion
                 | Infeasible::GangWaits(_)
+                | Infeasible::OneOffRuns { .. }
                 | Infeasible::Handover(_)
                 | Infeasible::Untried
                 | Infeasible::Unmeasured
@@ -485,6 +490,15 @@ impl fmt::Display for Obstacle {
             ),
             Infeasible::ReservedForMirrors => {
                 write!(f, "the free room on {nodes} is reserved for mirrored volumes and their failover")
+            }
+            Infeasible::OneOffRuns { has_deadline: true } => {
+                write!(
+                    f,
+                    "it is a one-off command, which fails unless it ends before the deadline of the drain"
+                )
+            }
+            Infeasible::OneOffRuns { has_deadline: false } => {
+                write!(f, "it is a one-off command, and the drain has no deadline, so it waits for its end")
             }
             Infeasible::GangWaits(text) | Infeasible::Handover(text) | Infeasible::NoHandover(text) => {
                 f.write_str(text)

@@ -239,6 +239,9 @@ pub struct TaskSpec {
     /// The task has dependencies, and its version has run before. It then waits for them only for a short time.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub is_recovery: bool,
+    /// Whether the task must not start again once it has run (PROTOCOL at-most-once).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub at_most_once: bool,
 }
 
 fn usual() -> bool {
@@ -634,6 +637,7 @@ impl Job {
             ceilings: None,
             has_admin_storage: false,
             is_recovery: false,
+            at_most_once: false,
             gate: self.update.gate.clone(),
             alloc: self.alloc.clone().map(|set| Box::new(InAlloc { set, ..InAlloc::default() })),
         })

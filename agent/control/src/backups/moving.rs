@@ -38,6 +38,8 @@ pub(super) use self::{switch::resume_interrupted, transfer::receive};
 /// If a pass takes longer than this, enough may have changed for another live pass to shorten the downtime.
 const SHORT_PASS: Duration = Duration::from_millis(500);
 const MAX_LIVE_PASSES: u32 = 5;
+/// How long a move waits for a one-off command before it gives up.
+const ONE_OFF_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit for the last pass. The tasks are stopped during it, so a hung disk must not prolong it
 /// forever.
 const LAST_PASS_TIMEOUT: Duration = Duration::from_secs(600);
@@ -108,6 +110,7 @@ pub(super) async fn run(
     by: Principal,
 ) -> Result<BackupResponse, Refusal> {
     detached(backups, |backups, cancel| async move {
+        cancel.or(wait_for_one_offs(&backups, &volume_key)).await??;
         let claim = backups.claim(&step::repository(&volume_key))?;
         backups.cell.catch_up().await;
         backups.cell.state().check_volumes_are_free(&volume_key.job)?;
@@ -115,6 +118,23 @@ pub(super) async fn run(
         moved.map(BackupResponse::Moved)
     })
     .await
+}
+
+/// Waits until no one-off command uses the volumes, because it could not start again after the move (PROTOCOL at-most-once).
+async fn wait_for_one_offs(backups: &Backups, key: &VolumeKey) -> Result<(), Refusal> {
+    let running = || {
+        let ledger = backups.cell.state();
+        let is_running = |task: &VolumeKey| {
+            ledger.jobs.get(&task.job).is_some_and(|record| record.claimed_by.is_some() && !record.is_ended())
+        };
+        ledger.tasks_that_mount(&[key.clone()].into()).into_iter().find(is_running)
+    };
+    // The check below decides what a timeout means.
+    let _ = timeout(ONE_OFF_TIMEOUT, backups.cell.wait_until(|| running().is_none())).await;
+    running().map_or(Ok(()), |task| {
+        let hint = format!("repeat the move when it has ended, or run `covey stop {}`", task.job);
+        Err(Refusal::conflict(format!("the one-off command {task} still uses the volumes"), &hint))
+    })
 }
 
 async fn move_volumes(

@@ -223,6 +223,7 @@ impl NodeCore {
             return self.wait_for(copy, WaitsFor::Lease);
         }
         task.stored = Stored::UsedRun;
+        task.has_failed_to_start = false;
         task.goal = Goal::Run;
         task.record.shutdown_ms = None;
         if task.waits_for.take().is_some() | task.depends_since.take().is_some() {

@@ -165,6 +165,7 @@ impl NodeCore {
     fn on_start_failed(&mut self, copy: CopyId, why: String, fault: Fault, kind: Option<SymptomKind>) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.run = None;
+        task.has_failed_to_start = true;
         task.record.shutdown_ms = None;
         if fault != Fault::External {
             task.count_failure_with_files();
@@ -197,6 +198,7 @@ impl NodeCore {
         let used = self.ports_used(&Default::default());
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.run = None;
+        task.has_failed_to_start = true;
         task.busy_ports = task.busy_ports.saturating_add(1);
         if task.busy_ports > MAX_ADJACENT_BUSY_PORTS {
             self.ports.jump();

@@ -80,9 +80,10 @@ impl Task {
         self.lease.granted.filter(|_| !self.lease.has_ended && self.has_processes()).map(|(_, at)| at)
     }
 
-    /// Whether it is a strict singleton that may have been started before.
+    /// Whether it is a strict singleton or a one-off command that may have been started before.
     pub(crate) fn has_used_its_start(&self) -> bool {
-        self.is_strict() && (self.record.run > 0 || self.stored != Stored::NextRun)
+        let has_one_start = self.is_strict() || self.record.spec.at_most_once && !self.has_failed_to_start;
+        has_one_start && (self.record.run > 0 || self.stored != Stored::NextRun)
     }
 
     pub(crate) fn lacks_lease(&self, now_ms: u64) -> bool {

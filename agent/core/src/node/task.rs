@@ -129,6 +129,8 @@ pub(crate) struct Task {
     pub(crate) last_fault: Option<Fault>,
     /// Starts in a row that found an allocated port in use.
     pub(crate) busy_ports: u32,
+    /// Whether the last start has failed before the program ran.
+    pub(crate) has_failed_to_start: bool,
     /// The number of evictions, which determines the next backoff.
     pub(crate) evictions: u32,
     pub(crate) evicted_for: Option<EvictedFor>,
@@ -299,6 +301,7 @@ impl Task {
             failed_run_ms: 0,
             last_fault: None,
             busy_ports: 0,
+            has_failed_to_start: false,
             evictions: 0,
             evicted_for: None,
             evicted_ms: 0,

@@ -173,7 +173,7 @@ impl Active {
             finished,
             earlier_restarts,
         };
-        self.send_or_hold(node, Box::new(offer));
+        self.offer_once(node, Box::new(offer));
     }
 
     /// Describes which node a task is moving from, and why. Returns `None` if it was not on another node

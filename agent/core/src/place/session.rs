@@ -148,6 +148,9 @@ impl Active {
                 {
                     self.sent.next_seq = self.sent.next_seq.max(seen.seq + 1);
                 }
+                if node.offers.get(&key).is_some_and(|offer| offer.generation == generation) {
+                    self.one_offs.refused(key);
+                }
                 on_refused(node, key, generation, &refused, now);
                 apply_delta(node, change, now);
                 Effect::Replan

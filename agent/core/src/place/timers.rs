@@ -36,6 +36,8 @@ pub(super) enum Timer {
     Releases,
     /// The open operations are reviewed.
     Operations,
+    /// The proposals about one-off commands are repeated.
+    OneOffs,
     /// The sizes of jobs are reviewed.
     Sizes,
     /// Changes of the service list are sent.
@@ -45,7 +47,7 @@ pub(super) enum Timer {
 }
 
 impl Timer {
-    const ALL: [Timer; 17] = [
+    const ALL: [Timer; 18] = [
         Timer::SilentNode,
         Timer::Gathering,
         Timer::Brake,
@@ -60,6 +62,7 @@ impl Timer {
         Timer::Schedules,
         Timer::Releases,
         Timer::Operations,
+        Timer::OneOffs,
         Timer::Sizes,
         Timer::Services,
         Timer::Volumes,
@@ -90,6 +93,7 @@ impl Active {
             Timer::Schedules => self.schedules.wake_ms,
             Timer::Releases => self.releases.due_ms,
             Timer::Operations => self.operations.due_ms,
+            Timer::OneOffs => self.one_offs.due_ms,
             Timer::Sizes => self.sizes.due(),
             Timer::Services => self.services_due(),
             Timer::Volumes => self.volumes.due(),

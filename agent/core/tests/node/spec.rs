@@ -47,6 +47,7 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         ceilings: None,
         has_admin_storage: false,
         is_recovery: false,
+        at_most_once: false,
     }
 }
 

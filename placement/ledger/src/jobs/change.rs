@@ -189,6 +189,11 @@ impl Ledger {
         }
         record.check_complete(key)?;
         record.check_has_tasks(key)?;
+        // A move starts the tasks again that it has stopped. The placer then fails this one.
+        if record.claimed_by.is_some() && record.stopped_indexes.is_empty() {
+            let message = format_args!("{key} is a one-off command, which runs at most once");
+            return Err(Refusal::conflict(message, "to repeat it, use `covey run` again"));
+        }
         if let Some(index) = index {
             record.has(key, index)?;
         }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use model::{
-    ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
+    ids::{Activation, JobKey, NodeId, Principal, TaskKey, Uid, Version},
     job::{
         Band, DocumentError, Job,
         backup::{DEFAULT_MAX_PAUSE_MS, EARLIER_MAX_PAUSE_MS},
@@ -99,6 +99,8 @@ pub struct JobRecord {
     pub measured: Option<Measured>,
     /// Why the placer has failed the indexes that had not ended.
     pub failure: Option<BatchFailure>,
+    /// The placer that may have sent a one-off command to a node.
+    pub claimed_by: Option<Activation>,
     /// Set once an attempt of a gang has ended.
     pub gang: Option<Box<GangHistory>>,
     pub created_ms: u64,

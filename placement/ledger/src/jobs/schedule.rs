@@ -86,6 +86,9 @@ pub enum BatchFailure {
     /// A gang has no retries left.
     #[display("the gang has no retries left: {last}")]
     Gang { last: Box<GangEnd> },
+    /// A one-off command has left its node without a result.
+    #[display("it was interrupted, and is not started again, because it may have run: {why}")]
+    Interrupted { why: String },
 }
 
 /// What has become of a job for which another job waits in vain.

@@ -105,7 +105,7 @@ impl Active {
         has_withdrawn
     }
 
-    fn withdraw_unsent(&mut self, id: NodeId, offer: &Offer) {
+    pub(in crate::place) fn withdraw_unsent(&mut self, id: NodeId, offer: &Offer) {
         let Some(node) = self.view.nodes.get_mut(&id) else { return };
         if node.offers.get(&offer.key).is_some_and(|open| open.generation == offer.generation) {
             node.offers.remove(&offer.key);

@@ -324,7 +324,8 @@ async fn result(task: &TaskName, log: Collected, session: &Session) -> Result<()
 fn exit_code(task: &Task, out: &Output) -> Result<u8, Failure> {
     let exit = task.exit.as_ref();
     let code = exit.and_then(|exit| exit.code.or(exit.signal.map(|signal| 128 + signal)));
-    let Some(code) = code else {
+    // A program that is interrupted may exit with 0 although its work is unfinished.
+    let Some(code) = code.filter(|code| *code != 0 || !task.state.is(State::Failed)) else {
         let reason = task.reason.as_deref().unwrap_or("it ended without an exit code");
         let hint = "`covey report events` shows what has happened".to_owned();
         return Err(Failure::Unsettled { message: printable(reason).into_owned(), hint });

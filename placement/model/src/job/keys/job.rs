@@ -230,7 +230,7 @@ pub static JOB: Keys = Keys {
         key(
             "one_off",
             Form::Flag,
-            "Set by `covey run SERVICE`: the job uses the networks and volumes of its `stack`, but is not part of its releases. Default `false`.",
+            "Set by `covey run SERVICE` and `covey run IMAGE`: the job uses the networks and volumes of its `stack`, but is not part of its releases. With `retries = 0`, its task runs at most once. Default `false`.",
         )
         .since_level(2),
         key(

@@ -39,6 +39,7 @@ pub(super) fn document(args: &Run, image: &str, around: &Surroundings) -> Result
     if !args.detach {
         job["kind"] = json!("batch");
         job["retries"] = json!(0);
+        job["one_off"] = json!(true);
         return Ok(job);
     }
     job["task"]["restart"] = json!("on-failure");
