@@ -221,7 +221,11 @@ impl Images {
         (leases, failed)
     }
 
-    async fn missing_blobs(&self, name: &str, digest: Digest) -> Result<Vec<ImageBlob>, FetchError> {
+    pub(crate) async fn missing_blobs(
+        &self,
+        name: &str,
+        digest: Digest,
+    ) -> Result<Vec<ImageBlob>, FetchError> {
         let store = self.inner.store.clone();
         let image = || name.to_string();
         match spawn_blocking(move || store.missing_blobs(&digest)).await {

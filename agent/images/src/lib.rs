@@ -8,6 +8,7 @@
 //! not know about containers or the handlers of requests.
 #![forbid(unsafe_code)]
 
+mod availability;
 mod fetch;
 pub mod names;
 mod peer_requests;

@@ -1,8 +1,9 @@
 //! Garbage collection of unused images: by age, under disk pressure, and by `covey image prune`. Each node
 //! collects its own images. Images of jobs in the ledger and of runs on this node are kept, and so are running
 //! transfers. An image that was loaded from a file may exist nowhere else, so it is removed only on request.
+//! The copy of a mounted folder is an exception, because only the release that has uploaded it can use it.
 //! The images of stopped jobs, and of each stack's current and previous release, are always kept, except for
-//! spent seeds (see `seeds`).
+//! spent seeds (see `seeds`). Those of its older releases are kept while the disk has room.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -12,6 +13,7 @@ use api::documents::images::NodePruned;
 use host::clock;
 use model::{
     error::Refusal,
+    image::{Pinned, folder},
     util::text::{counted, list},
 };
 use oci_image::{
@@ -20,11 +22,11 @@ use oci_image::{
 };
 use tokio::{
     task::spawn_blocking,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use wire::images::{ImageRequest, ImageResponse};
 
-use crate::{Images, format_bytes, push::RESUME_TIMEOUT};
+use crate::{Images, availability::manifests, format_bytes, push::RESUME_TIMEOUT};
 
 /// Determines when unused images and the leftovers of ended runs are removed.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -71,6 +73,7 @@ pub trait EndedRuns: Clone + Send + Sync + 'static {
 
 /// The interval between checks of disk usage.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Images used within this time are kept even under disk pressure, because they were probably fetched for a
 /// task that is about to start.
@@ -82,8 +85,11 @@ pub async fn collect_garbage(images: Images, policy: GcPolicy, ended_runs: impl 
         .clamp(Duration::from_secs(1), MAX_AGE_CHECK_INTERVAL);
     let mut last_check = Instant::now();
     let mut is_full = false;
+    let mut changed = images.changed();
     loop {
-        sleep(every.min(DISK_CHECK_INTERVAL)).await;
+        // A few releases in a row can fill the disk within one interval.
+        let _ = timeout(every.min(DISK_CHECK_INTERVAL), changed.changed()).await;
+        sleep(MIN_CHECK_INTERVAL).await;
         images.inner.pushed.expire(RESUME_TIMEOUT);
         if images.inner.cell.state().cell.is_none() {
             // It is not known yet which images the cell's jobs use.
@@ -141,11 +147,14 @@ impl Images {
         self.mark_images_in_use().await;
         let until = clock::file_cutoff_ms(clock::millis(policy.max_unused_age));
         let store = self.inner.store.clone();
+        let history = self.history_images();
         let expired = move |all: &mut Vec<StoredImage>| {
             // A date in the future comes from a wrong clock, and would keep the image until then.
             let now_ms = clock::machine_now().wall_ms;
             all.iter().filter(|held| held.used_ms > now_ms).for_each(|held| store.mark_used(&held.digest));
-            all.retain(|held| held.used_ms <= until && !held.loaded);
+            all.retain(|held| {
+                held.used_ms <= until && is_expendable(held) && !history.contains(&held.digest)
+            });
         };
         match self.collect(expired, false).await {
             Ok(pruned) => self.log_pruned(&pruned, "unused for a long time"),
@@ -240,12 +249,23 @@ impl Images {
         removed
     }
 
-    /// Removes the image that was unused for the longest time, if there is one.
+    /// The manifests that any release of a stack names.
+    fn history_images(&self) -> BTreeSet<Digest> {
+        let ledger = self.inner.cell.state();
+        let images = ledger.stacks.values().flat_map(|stack| stack.history_images());
+        images.flat_map(|image| manifests(Pinned(image))).collect()
+    }
+
+    /// Removes the image that was unused for the longest time, if there is one. Those of old releases go last.
     async fn collect_oldest(&self) -> Result<NodePruned, Refusal> {
         let fresh = clock::machine_now().wall_ms.saturating_sub(MIN_UNUSED_AGE_MS);
+        let history = self.history_images();
         let oldest = move |all: &mut Vec<StoredImage>| {
-            all.retain(|held| held.used_ms < fresh && !held.loaded);
-            all.sort_by_key(|held| held.used_ms);
+            // An image of an old release was not fetched for a task that is about to start.
+            all.retain(|held| {
+                is_expendable(held) && (held.used_ms < fresh || history.contains(&held.digest))
+            });
+            all.sort_by_key(|held| (history.contains(&held.digest), held.used_ms));
             all.truncate(1);
         };
         self.collect(oldest, false).await
@@ -308,6 +328,11 @@ fn candidates(store: &Store, in_use: &[Digest]) -> Result<Vec<StoredImage>, cont
     Ok(held.filter(|held| !held.built_here && !in_use.contains(&held.digest)).collect())
 }
 
+/// Whether an unused image may be removed without a request.
+fn is_expendable(image: &StoredImage) -> bool {
+    !image.loaded || image.names.iter().all(|name| folder::upload_name(&name.to_string()).is_some())
+}
+
 fn pruned(went: &[StoredImage], freed_bytes: u64) -> NodePruned {
     let shown = |held: &StoredImage| match held.names.as_slice() {
         [] => vec![held.digest.to_string()],
@@ -317,10 +342,12 @@ fn pruned(went: &[StoredImage], freed_bytes: u64) -> NodePruned {
     NodePruned { images, freed_bytes, ..NodePruned::default() }
 }
 
-/// Usage of the file system in percent, like `df`: without the blocks reserved for root.
+/// Usage of the file system's blocks or inodes in percent, whichever is higher. Like `df`, it leaves out the blocks reserved for root.
 fn disk_usage_percent(path: &Path) -> Option<u8> {
     let stat = nix::sys::statvfs::statvfs(path).ok()?;
     let used = stat.blocks().saturating_sub(stat.blocks_free());
     let all = used + stat.blocks_available();
-    u8::try_from((used * 100).checked_div(all)?).ok()
+    // A file system that allocates inodes on demand reports none.
+    let of_inodes = (stat.files().saturating_sub(stat.files_free()) * 100).checked_div(stat.files());
+    u8::try_from((used * 100).checked_div(all)?.max(of_inodes.unwrap_or(0))).ok()
 }

@@ -6,6 +6,7 @@ use agent_core::{
     explain::documents::Seen,
     place::{PlacerCore, RolloutStatus, describe_changes},
 };
+use agent_images::Images;
 use api::{
     calls,
     documents::{
@@ -23,7 +24,7 @@ use ledger::{
 use model::{
     error::{ErrorCode, Refusal},
     ids::Principal,
-    image::Pinned,
+    image::{Pinned, folder},
 };
 
 use crate::{
@@ -145,7 +146,7 @@ impl ReadHandler for calls::ShowStack {
 }
 
 impl ReadHandler for calls::ListReleases {
-    type State = ();
+    type State = Images;
 
     fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
         let key = cx.key(&self.stack);
@@ -156,7 +157,7 @@ impl ReadHandler for calls::ListReleases {
         })
     }
 
-    async fn receive(self, cx: Context<'_>, _: &()) -> Result<Encoded<Self::Response>, Refusal> {
+    async fn receive(self, cx: Context<'_>, images: &Images) -> Result<Encoded<Self::Response>, Refusal> {
         let key = cx.key(&self.stack);
         let response = gather::read(&cx, self).await?;
         let mut releases = response.decode()?;
@@ -166,7 +167,10 @@ impl ReadHandler for calls::ListReleases {
                 reworded += 1;
             }
         }
-        if reworded == 0 { Ok(response) } else { response.map(|_| releases) }
+        if let Some(stack) = cx.ledger().stacks.get(&key) {
+            mark_gone_images(&mut releases.items, stack, images).await;
+        }
+        response.map(|_| releases)
     }
 }
 
@@ -211,6 +215,20 @@ impl ReadHandler for calls::DiffRelease {
             Ok(diff_with_previous(&key, stack, release))
         });
         query.in_own_thread()
+    }
+}
+
+/// Names the images of the earlier releases that no node has any more. A seed is not needed again.
+async fn mark_gone_images(releases: &mut [ReleaseItem], stack: &Stack, images: &Images) {
+    let needed: BTreeSet<&String> = stack.needed_images().map(|(_, image)| image).collect();
+    let earlier = stack.history_images().filter(|image| !needed.contains(image));
+    let gone = images.gone(earlier.map(String::as_str).collect()).await;
+    for item in releases {
+        let Some(release) = stack.release(item.release) else { continue };
+        let definitions = release.jobs.keys().filter_map(|job| stack.definition(release, job));
+        let all = definitions.flat_map(|definition| &definition.images);
+        let missing = all.filter(|(name, image)| gone.contains(image.as_str()) && !folder::is_seed(name));
+        item.gone_images = Vec::from_iter(missing.map(|(name, _)| name.clone()).collect::<BTreeSet<_>>());
     }
 }
 
@@ -267,6 +285,7 @@ fn describe(release: &Release, key: &StackKey, reader: &Principal) -> ReleaseIte
         message: release.message.clone(),
         commit: release.commit.clone(),
         has_source: release.source.is_some(),
+        gone_images: Vec::new(),
         versions: release.jobs.iter().map(|(name, job)| (name.clone(), job.version.number)).collect(),
         changed: release.changed.iter().cloned().collect(),
         edited,

@@ -276,6 +276,11 @@ impl Stack {
         definitions.flat_map(|definition| definition.images.iter())
     }
 
+    /// The pinned images of all releases, which are kept while the disk has room.
+    pub fn history_images(&self) -> impl Iterator<Item = &String> {
+        self.definitions.values().flat_map(|definition| definition.images.values())
+    }
+
     /// The size that counts against the owner's share of the ledger.
     pub(crate) fn bytes(&self) -> u64 {
         let of_release = |release: &Release| {

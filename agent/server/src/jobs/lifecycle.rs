@@ -1,5 +1,8 @@
 //! Changes to an existing job: stop, restart, scale, delete, trigger, and the control of its update.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use agent_images::Images;
 use agent_member::{cell::Cell, journal::of_job};
 use api::{
     EventRecord, calls,
@@ -7,13 +10,45 @@ use api::{
 };
 use host::clock;
 use ledger::{Command, Expect, Ledger, RunTime, UpdateVerb, stacks::ReleaseState};
-use model::ids::JobKey;
+use model::{
+    error::Refusal,
+    ids::JobKey,
+    image::{Pinned, folder},
+};
 
 use super::submit::{as_read, check_count};
-use crate::request::{change::ChangeHandler, connection::Decided, context::Context};
+use crate::request::{
+    change::{self, ChangeHandler},
+    connection::{Decided, Out, Stopped},
+    context::Context,
+    encoded::Encoded,
+};
 
 impl ChangeHandler for calls::ControlUpdate {
-    type State = ();
+    type State = Images;
+
+    async fn receive(
+        self,
+        cx: Context<'_>,
+        images: &Images,
+        _: &mut Out,
+    ) -> Result<Encoded<Self::Response>, Stopped> {
+        let job = cx.key(&self.job);
+        let ledger = cx.ledger();
+        // The placer reports a missing right or version.
+        if let UpdateVerb::Rollback { to } = self.verb
+            && ledger.may_read_job(&cx.stamp.principal, &job)
+            && let Some(record) =
+                ledger.jobs.get(&job).filter(|it| to.is_some() || it.open_update().is_none())
+            && let Some(target) =
+                record.version_that_ran(&job, to).ok().and_then(|it| record.version_record(it))
+        {
+            let stack = ledger.stack_of(&job).and_then(|stack| ledger.stacks.get(&stack));
+            let builds = stack.and_then(|stack| Some(&stack.source(stack.current()?)?.builds));
+            Box::pin(check_returning_images(&ledger, images, &job, &target.images, builds)).await?;
+        }
+        Ok(change::submit(cx, self).await?)
+    }
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let job = cx.key(&self.job);
@@ -32,6 +67,25 @@ impl ChangeHandler for calls::ControlUpdate {
         };
         commit_change(cx, Command::ControlUpdate { job: job.clone(), verb }, job, kind, &text).await
     }
+}
+
+/// Checks that those of the `wanted` images exist that a job does not run now. `builds` are the names that its stack builds.
+pub(super) async fn check_returning_images(
+    ledger: &Ledger,
+    images: &Images,
+    job: &JobKey,
+    wanted: &BTreeMap<String, String>,
+    builds: Option<&BTreeSet<String>>,
+) -> Result<(), Refusal> {
+    let present = ledger.jobs.get(job).map(|record| &record.images);
+    for (name, pinned) in wanted {
+        // A seed is deleted once it has filled its volume.
+        if !folder::is_seed(name) && present.and_then(|images| images.get(name)) != Some(pinned) {
+            let was_built = builds.is_some_and(|builds| builds.contains(name));
+            images.check_available(name, Pinned(pinned), was_built).await?;
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn describe_action(done: &str, index: Option<u32>) -> String {

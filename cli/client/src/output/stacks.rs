@@ -121,6 +121,7 @@ pub(crate) fn history(list: &List<ReleaseItem>, now: SystemTime) -> String {
         Some(ReleaseState::Superseded) => RowStyle::Done,
         Some(ReleaseState::Done) | None => RowStyle::Plain,
     };
+    let lacks_images = list.items.iter().any(|item| !item.gone_images.is_empty());
     let has_commits = list.items.iter().any(|item| item.commit.is_some());
     let mut lines = Table::fitting(&list.items, false)
         .style(style)
@@ -129,6 +130,9 @@ pub(crate) fn history(list: &List<ReleaseItem>, now: SystemTime) -> String {
         .column("CREATED", |item| age(&item.time, now))
         .column("BY", |item| optional(item.by.as_ref()))
         .column_if(has_commits, "COMMIT", |item| format!("{:.8}", optional(item.commit.as_ref())))
+        .column_if(lacks_images, "IMAGES", |item| {
+            if item.gone_images.is_empty() { "kept" } else { "gone" }.into()
+        })
         .column("DESCRIPTION", |item| text(item.message.as_ref().unwrap_or(&item.summary)))
         .render("no releases");
     for item in list.items.iter().filter(|item| item.failure.is_some()) {

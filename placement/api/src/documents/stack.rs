@@ -127,6 +127,9 @@ pub struct ReleaseItem {
     pub commit: Option<String>,
     /// Whether the cell keeps the Compose files of the release.
     pub has_source: bool,
+    /// The names of its images that no node has any more. Only in a stack's history.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub gone_images: Vec<String>,
     /// The version of each job, by the job's name.
     pub versions: BTreeMap<String, u64>,
     /// The jobs that had to start or restart tasks.

@@ -33,7 +33,7 @@ use serde_json::Value;
 
 use super::{decode, number_of_latest};
 use crate::{
-    jobs::submit::NewJobs,
+    jobs::{lifecycle::check_returning_images, submit::NewJobs},
     request::{change, context::Context, encoded::Encoded, gather},
     storage::images::store,
 };
@@ -105,6 +105,7 @@ pub(super) async fn roll_back(
             draft.inputs.replaced.insert(job.name.clone());
         }
     }
+    draft.check_images().await?;
     draft.submit(documents).await
 }
 
@@ -300,6 +301,17 @@ impl<'a> Draft<'a> {
             ));
             self.spared.extend([old, new]);
         }
+    }
+
+    /// Checks that the images to which a rollback returns still exist, before any task stops.
+    async fn check_images(&self) -> Result<(), Refusal> {
+        let builds = self.inputs.source.as_ref().map(|source| &source.builds);
+        for name in self.base.jobs.keys().filter(|name| !self.spared.contains(*name)) {
+            let Some(definition) = self.stack.definition(&self.base, name) else { continue };
+            let job = self.key.sibling(name);
+            check_returning_images(&self.ledger, self.images, &job, &definition.images, builds).await?;
+        }
+        Ok(())
     }
 
     /// Asks the placer for the base's variables, because this node may not have the key.

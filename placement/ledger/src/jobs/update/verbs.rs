@@ -83,7 +83,7 @@ impl Ledger {
 impl JobRecord {
     /// Finds the rollback target: version number `to`, or the previous version. Fails if the target never had
     /// a ready task.
-    pub(crate) fn version_that_ran(&self, key: &JobKey, to: Option<u64>) -> Result<Version, Refusal> {
+    pub fn version_that_ran(&self, key: &JobKey, to: Option<u64>) -> Result<Version, Refusal> {
         if self.stored().is_alloc_set() {
             let message = format_args!("{key} is an alloc set, which has no rollback");
             return Err(Refusal::conflict(message, "run its earlier file, or change it with `covey set`"));
