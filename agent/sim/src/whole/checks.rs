@@ -18,6 +18,7 @@ mod label_stage;
 mod lost_nodes;
 pub(super) mod no_downgrade;
 mod offers;
+pub(super) mod operations;
 mod placers;
 mod promises;
 mod rows;
@@ -65,6 +66,7 @@ pub(super) struct Checks {
     lost_nodes: lost_nodes::LostNodes,
     no_downgrade: no_downgrade::NoDowngrade,
     taken_back: taken_back::TakenBack,
+    pub(super) operations: operations::Operations,
     placers: placers::Placers,
     pub(super) rows: rows::Rows,
     pub(super) promises: promises::Promises,
@@ -122,6 +124,16 @@ impl Checks {
         self.label_stage.entry(before, after);
         self.no_downgrade.ledger(after);
         self.record("going_back", going_back::check_rollback_targets(after));
+        if after.applied > self.applied {
+            let verdict = self.operations.entry(before, after);
+            self.record("operations", verdict);
+        }
+    }
+
+    /// Called when the program of a run has started.
+    pub(super) fn runs(&mut self, job: &JobKey, run: RunId) {
+        let verdict = self.operations.runs(job, run.key.uid);
+        self.record("operations", verdict);
     }
 
     /// Returns the ID and the next step number of the job's open update.

@@ -5,6 +5,7 @@ mod disks;
 mod former_voters;
 pub(super) mod freeze;
 pub(super) mod gangs;
+mod operations;
 mod releases;
 pub(super) mod scaling;
 pub(super) mod singletons;

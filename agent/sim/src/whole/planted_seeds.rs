@@ -46,6 +46,8 @@ fn expected_failures(rule: Rule) -> &'static [&'static str] {
         Rule::BackTogether => &["together"],
         Rule::WholeRelease => &["whole_release"],
         Rule::NoDowngrade => &["no_downgrade"],
+        Rule::AtMostOnce => &["operations: twice"],
+        Rule::WholeRestore => &["operations: half restored"],
         Rule::LostNodes => &["lost_nodes"],
         Rule::WaitForData | Rule::VolumeRecords => &["volume_affinity"],
         Rule::LimitBelowUse => &["killed_by_limit"],

@@ -103,10 +103,14 @@ pub(super) enum Rule {
     WholeRelease,
     /// Disables PROTOCOL no-downgrade: a database goes back like any other service.
     NoDowngrade,
+    /// Disables PROTOCOL at-most-once: a one-off command is an ordinary batch job.
+    AtMostOnce,
+    /// Disables PROTOCOL whole-restore: each volume is restored by an operation of its own.
+    WholeRestore,
 }
 
 impl Rule {
-    /// The rules that the main scenario needs. Those about disks, volumes, former voters and releases have their own scenarios in `features`.
+    /// The rules that the main scenario needs. Those about disks, volumes, former voters, releases and operations have their own scenarios in `features`.
     pub(super) const ALL: [Rule; 35] = [
         Rule::Uids,
         Rule::Names,

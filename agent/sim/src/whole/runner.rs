@@ -116,6 +116,7 @@ impl World {
         let job = this.job.clone();
         let volumes = this.volumes.clone();
         let defect = this.defect;
+        self.checks.runs(&job, run);
         if volumes.contains(VOLUME) {
             self.start_writing(id, run);
         } else if !volumes.is_empty() {

@@ -25,8 +25,8 @@ pub(in crate::whole) struct Rows {
     plain: BTreeMap<VolumeKey, PlainRows>,
     /// Whether a disk was reverted while the other copy or the ledger may not have known better.
     pub(in crate::whole) may_miss_revert: bool,
-    /// The nodes that were reverted, and so may restart a task that has moved away since.
-    reverted: BTreeSet<NodeId>,
+    /// The copies that a revert has brought back. Their node may restart them, although the task has moved away since.
+    revived: BTreeSet<(NodeId, Generation)>,
     /// The rows that the primary lacks, each with a node whose copy has it and knows that it was acknowledged.
     kept: BTreeMap<Row, NodeId>,
     has_lost_rows: bool,
@@ -112,7 +112,9 @@ impl Rows {
         has: &BTreeSet<Row>,
     ) -> CheckResult {
         let rows = self.plain.entry(key.clone()).or_default();
-        if rows.writer.is_some_and(|(newest, _)| newest > run.generation) && self.reverted.contains(&node) {
+        if rows.writer.is_some_and(|(newest, _)| newest > run.generation)
+            && self.revived.contains(&(node, run.generation))
+        {
             return Ok(());
         }
         rows.writer = Some((run.generation, node));
@@ -133,7 +135,7 @@ impl Rows {
         if rows.writer == Some((run.generation, node)) {
             self.acknowledged += 1;
             rows.acknowledged.insert(row);
-        } else if !self.reverted.contains(&node) {
+        } else if !self.revived.contains(&(node, run.generation)) {
             return Err(
                 format!("two writers: {run} writes {key} on n{} after {:?}", node.0, rows.writer).into()
             );
@@ -141,9 +143,14 @@ impl Rows {
         Ok(())
     }
 
-    /// Called before a node's disk is replaced with an older one.
-    pub(in crate::whole) fn reverts(&mut self, node: NodeId, disks: &Disks) {
-        self.reverted.insert(node);
+    /// Called before a node's disk is replaced with an older one, which has records of these copies.
+    pub(in crate::whole) fn reverts(
+        &mut self,
+        node: NodeId,
+        copies: impl Iterator<Item = Generation>,
+        disks: &Disks,
+    ) {
+        self.revived.extend(copies.map(|generation| (node, generation)));
         self.damages(node);
         for (key, volume) in &disks[&node].plain {
             self.plain.entry(key.clone()).or_default().acknowledged.retain(|row| !volume.rows.contains(row));

@@ -47,7 +47,8 @@ impl Simulation {
         let world = &mut *self.world.lock().unwrap();
         world.log(|_| format!("n{} is reverted", node.0));
         world.count_fault("reverted disk");
-        world.checks.rows.reverts(node, &world.storage.disks);
+        let copies = snapshot.store.records.values().map(|record| record.generation);
+        world.checks.rows.reverts(node, copies, &world.storage.disks);
         world.checks.loses_records(node);
         world.storage.disks.insert(node, snapshot.volumes.snapshot());
         let machine = world.machines.get_mut(&node).unwrap();

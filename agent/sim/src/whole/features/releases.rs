@@ -35,7 +35,7 @@ const RELEASE_TIMEOUT_MS: u64 = 180_000;
 /// With this many seeds, each way in which a release can end must occur.
 const USUAL_SEEDS: u64 = 40;
 
-fn shop() -> StackKey {
+pub(super) fn shop() -> StackKey {
     StackKey { owner: "me".into(), name: "shop".into() }
 }
 
@@ -100,14 +100,14 @@ impl Files {
     }
 }
 
-fn job(name: &str, image: &str) -> Value {
+pub(super) fn job(name: &str, image: &str) -> Value {
     json!({
         "name": name, "stack": "shop", "count": 1, "band": "production",
         "task": {"image": image, "cpu": "100m", "memory": "128MiB", "grace": "400ms", "settle": "300ms", "env": {}},
     })
 }
 
-fn service(name: &str, image: &str) -> Value {
+pub(super) fn service(name: &str, image: &str) -> Value {
     let mut document = job(name, image);
     document["update"] = json!({"watch": "1s", "deadline": "8s", "retries": 1, "start_first": false});
     document["task"]["ports"] = json!(["http"]);
@@ -115,7 +115,7 @@ fn service(name: &str, image: &str) -> Value {
     document
 }
 
-fn submission(document: Value) -> Submission {
+pub(super) fn submission(document: Value) -> Submission {
     let job = shop().sibling(document["name"].as_str().unwrap());
     let image = document["task"]["image"].as_str().unwrap();
     let digest = format!("sha256:{}", model::util::text::hex(image.as_bytes()));
@@ -140,7 +140,7 @@ fn up(cell: &Simulation, files: &Files) -> Command {
 }
 
 /// Sends a command once. The client does not wait for the release, so the cell is on its own.
-async fn request(cell: &mut Simulation, command: Command) {
+pub(super) async fn request(cell: &mut Simulation, command: Command) {
     let Some(leader) = cell.cell.leader() else { return };
     let Some(raft) = cell.cell.raft(leader) else { return };
     let at_ms = cell.world.lock().unwrap().machines[&leader].now().wall_ms;
