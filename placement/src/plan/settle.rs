@@ -437,7 +437,7 @@ fn settle_staying<'a>(
     let restarting = copy.report.restart_at < restart_at
         && copy.node.sent_restarts.get(&key).is_some_and(|at| *at >= restart_at);
     // A copy that will be replaced need not settle first. But while it serves, the other ones must be settled.
-    let replaced = outdated || copy.is_drained() && !drain_waits_for(now, copy, plan);
+    let replaced = outdated || copy.is_drained();
     let settled = if replaced || is_kept { copy.serves() } else { copy.is_settled(checked) };
     if !settled || restarting {
         now.down.add(key.index, disruption::cause(copy, replaced, now.wanted, now.cell.view));
@@ -467,21 +467,6 @@ fn settle_staying<'a>(
             now.on_full_nodes.push(*copy);
         }
     }
-}
-
-/// Whether a drain lets a one-off command finish, which could not start again elsewhere (PROTOCOL at-most-once).
-fn drain_waits_for(now: &JobProgress<'_>, copy: &Copy<'_>, plan: &mut Plan) -> bool {
-    let node = copy.node;
-    if now.wanted.record.claimed_by.is_none()
-        || node.has_failed_disk()
-        || node.is_overdue(now.cell.view.wall_ms)
-    {
-        return false;
-    }
-    let has_deadline = node.drain_deadline_ms.is_some();
-    plan.block(copy.report.key, Obstacle::on(Infeasible::OneOffRuns { has_deadline }, &node.name));
-    node.drain_deadline_ms.into_iter().for_each(|deadline_ms| plan.wake_at(deadline_ms));
-    true
 }
 
 /// Stops all copies and offers of the task except the generation `stays`.

@@ -123,6 +123,11 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
         return plan.stops.push(copy.planned_stop(reason));
     }
     plan.wake_ms = plan.wake_ms.into_iter().chain(copy.node.drain_deadline_ms.filter(|_| !is_overdue)).min();
+    // A one-off command could not start again elsewhere (PROTOCOL at-most-once).
+    if !is_overdue && wanted.record.claimed_by.is_some() && !copy.node.has_failed_disk() {
+        let has_deadline = copy.node.drain_deadline_ms.is_some();
+        return plan.block(key, Obstacle::on(Infeasible::OneOffRuns { has_deadline }, &copy.node.name));
+    }
     if !is_overdue && may_finish(now, copy) {
         return plan.block(key, Obstacle::on(Infeasible::MayFinish, &copy.node.name));
     }
