@@ -240,6 +240,7 @@ fn report_change(view: &mut View, before: &Mirror, after: &Mirror) {
             used_percent: None,
             resync_percent: None,
             problem: None,
+            is_too_small: false,
             awaited_image: None,
             reached: None,
             acknowledged: after.acknowledged,

@@ -21,13 +21,14 @@ use std::{
 
 use ledger::{JobRecord, UpdateState, stacks::dependencies};
 use model::{
+    fix::{CellVerb, JobVerb},
     ids::{JobKey, NodeId},
     job::{Band, Template, document::items, eligibility::TAINT, update::Stage},
     obstacle::{FrozenStep, Infeasible, Obstacle, format_amount},
     preemption::may_preempt,
     resources::{CPU, MEMORY, Resources},
     sizing::Shortfall,
-    task::{Cause, Report, STOPPING_PREFIX, State, why_not_ready},
+    task::{Cause, Report, State},
     util::{open_enum::OpenEnum, text::list},
 };
 use schemars::JsonSchema;
@@ -42,6 +43,8 @@ use crate::{
     plan::{Plan, plan},
     view::{NodeStatus, NodeView, View},
 };
+
+pub use model::fix::Fix;
 
 pub use self::{cuts::exact_amount, memory::LimitKill, relief::Outgrown};
 
@@ -79,33 +82,6 @@ pub struct Why {
     pub timed_out: bool,
 }
 
-/// A change that would make the task run.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct Fix {
-    pub command: String,
-    /// What the command does, and what it costs.
-    pub text: String,
-    /// A unitless sort key. Lower is cheaper.
-    // Below 10, the fix has no downside. From 10 to 99, this job gets less. From 100, another job loses
-    // something.
-    pub cost: u32,
-}
-
-impl Fix {
-    fn new(command: impl Into<String>, text: impl Into<String>, cost: u32) -> Fix {
-        Fix { command: command.into(), text: text.into(), cost }
-    }
-
-    /// Describes the fix in running text.
-    pub fn sentence(&self) -> String {
-        match self.command.as_str() {
-            "" => self.text.clone(),
-            command => format!("with `{command}`, {}", self.text),
-        }
-    }
-}
-
 /// Explains one index or the whole job. Jobs of `asker` are shown without their owner.
 pub fn why(cell: &Forecast, job: &JobKey, index: Option<u32>, asker: &str) -> Why {
     let Some(case) = Case::new(cell, job, asker, &|| true) else { return Why::default() };
@@ -141,7 +117,7 @@ pub fn why_each<'t>(
         if let Some(same) = tried.iter().find(|why| why.obstacles == obstacles) {
             let mut why = same.clone();
             // A restart concerns that index only.
-            why.fixes.retain(|fix| !fix.command.starts_with("covey restart "));
+            why.fixes.retain(|fix| !fix.is_restart());
             return why;
         }
         if obstacles.is_empty() || tried.len() == MAX_TRIED {
@@ -267,20 +243,20 @@ impl<'a> Case<'a> {
     }
 
     fn explain(&self, obstacles: Vec<Obstacle>, index: Option<u32>, whole: bool) -> Why {
-        let Case { wanted, asker, has_time, ref name, .. } = *self;
+        let Case { wanted, asker, has_time, .. } = *self;
         let rest = self.rest.get_or_init(|| {
             let mut cell = self.cell.clone();
             cell.settle(has_time, |_| ()).map(|rest| (cell, rest))
         });
         let mut fixes = Vec::new();
         if let Some((cell, rest)) = rest {
-            let question = Question { cell, rest, wanted, asker, name, index, whole, has_time };
+            let question = Question { cell, rest, wanted, asker, index, whole, has_time };
             fixes.extend(fixes::fixes(&question));
             fixes.extend(freeze_fixes(&question, &obstacles));
             let kill = index.and_then(|index| self.limit_kill(index));
             if let Some(more_memory) = kill.and_then(|kill| question.more_memory(kill)) {
                 // A plain restart would end at the same limit.
-                fixes.retain(|fix| !fix.command.starts_with("covey restart "));
+                fixes.retain(|fix| !fix.is_restart());
                 fixes.push(more_memory);
             }
         }
@@ -298,10 +274,11 @@ impl<'a> Case<'a> {
                 );
             } else if was_killed {
                 // A higher request helps only a task that can get it somewhere.
-                fixes.extend(memory::raise_request(wanted, copy, name));
+                fixes.extend(memory::raise_request(wanted, copy));
             }
         }
         fixes.sort_by_key(|fix| fix.cost);
+        let fixes = fixes.into_iter().map(|fix| fix.for_user(asker)).collect();
         Why { obstacles, fixes, timed_out: !has_time() }
     }
 }
@@ -435,8 +412,7 @@ fn waiting_update(wanted: &DesiredJob) -> Option<String> {
 /// The obstacle of a copy that stays because no successor becomes ready.
 fn unready_successor(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Option<Obstacle> {
     let next = copy.successor.as_ref().filter(|next| next.version == wanted.version(copy.key.index))?;
-    let reason = next.reason.as_deref().map(why_not_ready);
-    let reason = reason.map_or(String::new(), |reason| format!(": {reason}"));
+    let reason = next.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
     let state = match next.failures {
         0 => format!("is not ready yet{reason}"),
         _ => format!(
@@ -479,7 +455,7 @@ fn health_obstacle(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -
         _ => "it has ended".to_string(),
     };
     if let Some(reason) = &copy.reason {
-        text = format!("{text}: {}", reason.trim_start_matches(STOPPING_PREFIX));
+        text = format!("{text}: {reason}");
     }
     if copy.exit.is_some() || copy.restarts > 0 {
         text = format!("{text} (`covey logs --previous {name}/{}` shows its last output)", copy.key.index);
@@ -547,21 +523,17 @@ fn fit(node: &NodeView, band: Band, evicts: bool) -> Option<Fit> {
 fn freeze_fixes(question: &Question<'_>, obstacles: &[Obstacle]) -> Vec<Fix> {
     let waits = |step| obstacles.iter().any(|why| why.reason == Infeasible::Frozen(step));
     let wanted = question.wanted;
-    let name = question.name;
     let mut all = Vec::new();
     if let Some(index) = question.index.filter(|_| waits(FrozenStep::Placement)) {
         let restart = question.try_restart(index, "places this task in spite of the freeze");
         all.extend(restart.filter(|_| question.rest.pending.contains_key(&wanted.task(index))));
     }
     if waits(FrozenStep::Update) && wanted.record.update_waits_for_thaw() {
-        all.push(Fix::new(
-            format!("covey job resume {name}"),
-            "lets this update continue in spite of the freeze",
-            1,
-        ));
+        let text = "lets this update continue in spite of the freeze";
+        all.push(Fix::new(JobVerb::Resume.on(&wanted.key), text).with_cost(1));
     }
     if obstacles.iter().any(|why| matches!(why.reason, Infeasible::Frozen(_))) {
-        all.push(Fix::new("covey cell thaw", "ends the freeze for all jobs; only admins may", 9));
+        all.push(Fix::new(CellVerb::Thaw, "ends the freeze for all jobs; only admins may").with_cost(9));
     }
     all
 }

@@ -7,7 +7,7 @@ use model::error::{ErrorCode, Refusal};
 /// The request needs a placer or a quorum, and can be retried later.
 pub fn no_quorum(why: String) -> Refusal {
     let hint = "repeat the command later; `covey node ls` shows which nodes are alive and which vote";
-    Refusal { code: ErrorCode::NoQuorum, message: why, hint: Some(hint.into()) }
+    Refusal { code: ErrorCode::NoQuorum, message: why, hint: Some(hint.into()), cause: None }
 }
 
 /// Runs work on the disk that may take long.
@@ -19,7 +19,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 
 /// The request cannot be served as it is.
 pub fn invalid(why: impl Display) -> Refusal {
-    Refusal { code: ErrorCode::Invalid, message: why.to_string(), hint: None }
+    Refusal { code: ErrorCode::Invalid, message: why.to_string(), hint: None, cause: None }
 }
 
 /// The request was valid, but the operation failed.

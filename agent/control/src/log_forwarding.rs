@@ -18,7 +18,6 @@ use std::{
     time::Duration,
 };
 
-use agent_core::explain::doctor::CANNOT_FORWARD_LOGS;
 use agent_core::monitoring::alerts::messages::cell_name;
 use agent_member::{
     cell::Cell,
@@ -58,6 +57,7 @@ const LOSS_WARNING_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 const GAP_EVENT: &str = "log_gap";
 
 // The subjects of the warnings in `covey cell doctor`.
+const CANNOT_FORWARD_LOGS: &str = "cannot forward logs";
 const CANNOT_READ: &str = "cannot read logs to forward them";
 const CANNOT_SAVE: &str = "cannot record which logs were forwarded";
 const REJECTED: &str = "the receiver of logs has rejected lines";
@@ -282,9 +282,10 @@ impl Session {
         self.next_attempt = Instant::now() + failure.pause(self.failures, jitter[0]);
         // A single failure is normal, for example when the receiver has closed an idle connection.
         if self.failures > 0 {
-            self.forwarder
-                .journal
-                .report_stuck(CANNOT_FORWARD_LOGS, format!("{}: {}", self.setting.url, failure.why));
+            self.forwarder.journal.report_stuck(
+                CANNOT_FORWARD_LOGS,
+                format!("{}: {}; tasks are not affected", self.setting.url, failure.why),
+            );
         }
         self.failures = self.failures.saturating_add(1);
     }

@@ -73,7 +73,7 @@ pub(crate) async fn find_or_remove_local(
         let them = if of.name.is_some() { "it" } else { "them" };
         let message = format!("{task} uses {them} on {node} ({how})");
         let hint = format!("stop the task first: covey stop {task}");
-        return Err(Refusal { code: ErrorCode::VolumeInUse, message, hint: Some(hint) });
+        return Err(Refusal { code: ErrorCode::VolumeInUse, message, hint: Some(hint), cause: None });
     }
     if remove {
         storage.volumes.request_report();

@@ -265,6 +265,7 @@ impl CopyFacts {
             used_percent: None,
             resync_percent: None,
             problem: None,
+            is_too_small: false,
             awaited_image: None,
             reached: (!takes_writes).then_some(self.progress.reached),
             acknowledged: self.progress.acknowledged,

@@ -491,7 +491,7 @@ struct QueriedNodes {
 impl std::fmt::Display for QueriedNodes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.answered.as_slice() {
-            [] => write!(f, ": this node has none")?,
+            [] => {}
             answered => write!(f, ": neither this node nor {}", list(answered))?,
         }
         match self.unanswered.as_slice() {

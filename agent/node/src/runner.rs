@@ -38,7 +38,7 @@ use model::{
     error::Refusal,
     job::{Check, Health, Kind, quantity::format_duration, stack::Published},
     resources::CPU,
-    task::symptom::{Symptom, SymptomKind, public_http_failure},
+    task::symptom::{Symptom, SymptomKind},
 };
 use oci::{
     bundle::{self, Bundle, Process},
@@ -373,40 +373,46 @@ impl Runner {
             let text = format!("its volume is new, so its first check runs after {wait}, as in Docker");
             node.tell(Event::Run { run, event: RunEvent::Phase(text) });
         }
+        let of_check = health.probe.clone();
         let task = spawn_for(
             run,
-            probe::watch(health, of, begin, move |probe::Attempt { ok, timed_out, has_no_path, text }| {
-                if let Some(config) = setup.take_if(|_| ok) {
-                    spawn_blocking(move || first_start::finish(&config));
-                }
-                if ok || !containers.pauses.was_frozen_within(run, length) {
-                    let mut text = text;
-                    let mut kind = SymptomKind::FailedCheck { check, has_no_path };
-                    if !ok && !timed_out && begun.elapsed() >= listeners::EXPLANATION_DELAY {
-                        let pid = locked(&inits).get(&run).map(|init| init.pid);
-                        if let Some(found) = port.and_then(|port| listeners::elsewhere(pid?, &[port])) {
-                            text = found.cause;
-                            kind = found.kind;
-                        }
-                        // All users see the reason, and a URL, a command or its output may contain passwords.
-                        let public = match port {
-                            Some(_) => public_http_failure(&text),
-                            None => Some(": its command did not succeed"),
-                        };
-                        let shown = public.map_or_else(|| format!(": {text}"), str::to_owned);
-                        let mut symptom =
-                            Symptom::new(kind.clone(), &format!("a {check} check failed{shown}"));
-                        symptom.set_output(public.map(|_| text.as_str()));
-                        node.tell(Event::Run { run, event: RunEvent::NotReadyYet(Some(symptom)) });
+            probe::watch(
+                health,
+                of,
+                begin,
+                move |probe::Attempt { ok, timed_out, has_no_path, how, text }| {
+                    if let Some(config) = setup.take_if(|_| ok) {
+                        spawn_blocking(move || first_start::finish(&config));
                     }
-                    let event = match timed_out {
-                        true => RunEvent::CheckTimedOut { check, text },
-                        false => RunEvent::Health { check, ok, text, symptom: (!ok).then_some(kind) },
-                    };
-                    node.tell(Event::Run { run, event });
-                }
-                true
-            }),
+                    if ok || !containers.pauses.was_frozen_within(run, length) {
+                        let mut text = text;
+                        let mut kind = SymptomKind::FailedCheck { check, has_no_path, how };
+                        if !ok && !timed_out && begun.elapsed() >= listeners::EXPLANATION_DELAY {
+                            let pid = locked(&inits).get(&run).map(|init| init.pid);
+                            if let Some(found) = port.and_then(|port| listeners::elsewhere(pid?, &[port])) {
+                                text = found.cause;
+                                kind = found.kind;
+                            }
+                            // All users see the reason, and a URL, a command or its output may contain passwords.
+                            let public = match port {
+                                Some(_) => kind.public_http_failure(&of_check),
+                                None => Some(": its command did not succeed"),
+                            };
+                            let shown = public.map_or_else(|| format!(": {text}"), str::to_owned);
+                            let mut symptom =
+                                Symptom::new(kind.clone(), &format!("a {check} check failed{shown}"));
+                            symptom.set_output(public.map(|_| text.as_str()));
+                            node.tell(Event::Run { run, event: RunEvent::NotReadyYet(Some(symptom)) });
+                        }
+                        let event = match timed_out {
+                            true => RunEvent::CheckTimedOut { check, text },
+                            false => RunEvent::Health { check, ok, text, symptom: (!ok).then_some(kind) },
+                        };
+                        node.tell(Event::Run { run, event });
+                    }
+                    true
+                },
+            ),
         );
         if let Some(old) = self.probes.insert((run, check), task.abort_handle()) {
             old.abort();

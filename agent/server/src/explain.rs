@@ -16,7 +16,7 @@ use api::{
     },
 };
 use estimate::advice::AdviceOptions;
-use jobtext::words::{has_job_words, reword_job, reword_problem, reword_task};
+use jobtext::words::{changes_job, reword_job, reword_problem, reword_task};
 use model::{error::Refusal, ids::JobKey, problem::Problem};
 use placement::why;
 
@@ -87,7 +87,7 @@ impl ReadHandler for calls::ExplainJob {
             || why.list.items.iter().any(has_translation)
             || why.names.as_ref().is_some_and(|names| !names.is_empty());
         if has_advice && let Some(service) = Box::pin(service_of(&cx, &job, version)).await {
-            reword_job(&mut why, &service);
+            reword_job(&mut why, &service, cx.stamp.principal.owner());
         }
         response.map(|_| why)
     }
@@ -129,7 +129,7 @@ impl ReadHandler for calls::ExplainTask {
         }
         let Some(service) = Box::pin(service_of(&cx, &job, version)).await else { return Ok(response) };
         response.map(|mut single| {
-            reword_task(&mut single.document, &service);
+            reword_task(&mut single.document, &service, cx.stamp.principal.owner());
             single
         })
     }
@@ -168,15 +168,13 @@ impl ReadHandler for calls::ListProblems {
 }
 
 fn has_translation(task: &Why) -> bool {
-    !task.fixes.is_empty() || task.obstacles.iter().any(|obstacle| has_job_words(&obstacle.text))
+    !task.fixes.is_empty() || task.obstacles.iter().any(|obstacle| obstacle.key.is_some())
 }
 
-/// Returns the job of a problem whose cause or fixes have a translation.
+/// Returns the job of a problem whose fixes have a translation.
 fn job_to_reword(problem: &Problem) -> Option<JobKey> {
     let job = JobKey { owner: problem.owner.clone()?, name: problem.job.clone()? };
-    (has_job_words(&problem.cause)
-        || problem.fixes.iter().any(|fix| has_job_words(&fix.command) || has_job_words(&fix.text)))
-    .then_some(job)
+    problem.fixes.iter().any(changes_job).then_some(job)
 }
 
 impl ReadHandler for calls::Predict {

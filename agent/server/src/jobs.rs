@@ -92,17 +92,7 @@ impl ReadHandler for calls::ShowJob {
     async fn receive(self, cx: Context<'_>, _: &()) -> Result<Encoded<Self::Response>, Refusal> {
         let key = cx.key(&self.job);
         let job = gather::read(&cx, self).await?;
-        let response = authorization::visible_job(&cx.ledger(), &cx.stamp.principal, &key, job)?;
-        if cx.ledger().stack_of(&key).is_none() {
-            return Ok(response);
-        }
-        let mut details: JobDetails = response.decode_as()?;
-        let mut texts: Vec<&mut String> =
-            details.tasks.iter_mut().flat_map(|task| &mut task.reason).collect();
-        texts.extend(&mut details.settled.reason);
-        texts.extend(&mut details.job.reason);
-        let is_reworded = sources::words::reword_statuses(&cx, &key, Some(details.job.version), texts).await;
-        if is_reworded { response.map(|_| details) } else { Ok(response) }
+        authorization::visible_job(&cx.ledger(), &cx.stamp.principal, &key, job)
     }
 }
 

@@ -28,9 +28,7 @@ use model::{
 };
 
 use crate::{
-    following,
-    jobs::sources::words::reword_statuses,
-    operations,
+    following, operations,
     request::{
         context::Context,
         encoded::Encoded,
@@ -38,9 +36,6 @@ use crate::{
         read::{Query, ReadHandler, list},
     },
 };
-
-/// How many waiting jobs or failed releases in a response get Compose terms. Each one needs a conversion of its stack.
-const MAX_REWORDED: usize = 10;
 
 /// The state of a stack's jobs, as the placer sees it.
 struct Members {
@@ -129,20 +124,6 @@ impl ReadHandler for calls::ShowStack {
             })
         })
     }
-
-    async fn receive(self, cx: Context<'_>, _: &()) -> Result<Encoded<Self::Response>, Refusal> {
-        let key = cx.key(&self.stack);
-        let response = gather::read(&cx, self).await?;
-        let mut document: StackDetails = response.decode_as()?;
-        let mut reworded = usize::from(reword_failure(&cx, &key, &mut document.release).await);
-        for (job, why) in &mut document.waiting {
-            let version = document.release.versions.get(job).copied();
-            if reworded < MAX_REWORDED && reword_statuses(&cx, &key.sibling(job), version, vec![why]).await {
-                reworded += 1;
-            }
-        }
-        if reworded == 0 { Ok(response) } else { response.map(|single| Single { document, ..single }) }
-    }
 }
 
 impl ReadHandler for calls::ListReleases {
@@ -161,12 +142,6 @@ impl ReadHandler for calls::ListReleases {
         let key = cx.key(&self.stack);
         let response = gather::read(&cx, self).await?;
         let mut releases = response.decode()?;
-        let mut reworded = 0;
-        for release in &mut releases.items {
-            if reworded < MAX_REWORDED && reword_failure(&cx, &key, release).await {
-                reworded += 1;
-            }
-        }
         if let Some(stack) = cx.ledger().stacks.get(&key) {
             mark_gone_images(&mut releases.items, stack, images).await;
         }
@@ -230,16 +205,6 @@ async fn mark_gone_images(releases: &mut [ReleaseItem], stack: &Stack, images: &
         let missing = all.filter(|(name, image)| gone.contains(image.as_str()) && !folder::is_seed(name));
         item.gone_images = Vec::from_iter(missing.map(|(name, _)| name.clone()).collect::<BTreeSet<_>>());
     }
-}
-
-/// Rewrites the cause of a failed release in the words of its Compose file. Returns whether it had a translation.
-async fn reword_failure(cx: &Context<'_>, key: &StackKey, release: &mut ReleaseItem) -> bool {
-    let Some(failure) = &mut release.failure else { return false };
-    let version = release.versions.get(&failure.job).copied();
-    let job = key.sibling(&failure.job);
-    let mut texts = vec![&mut failure.cause];
-    texts.extend(&mut release.explanation);
-    reword_statuses(cx, &job, version, texts).await
 }
 
 /// The access check has covered the stack's owner, but not the limit of an API token (PROTOCOL stack-limit).

@@ -151,7 +151,7 @@ async fn every_error_says_what_failed_and_why() {
         assert!(refusal.message.contains(wanted), "{refusal}");
         // For a job, the error also says what the other nodes answered, unless the registry has an image.
         let refusal = nodes[0].images.resolve(&name).await.unwrap_err();
-        let begin = format!("no node has an image named {name}: this node has none; ");
+        let begin = format!("no node has an image named {name}; ");
         assert_eq!(refusal.message.starts_with(&begin), code != ErrorCode::Invalid, "{refusal}");
         assert!(refusal.message.contains(wanted), "{refusal}");
     }

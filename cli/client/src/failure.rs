@@ -36,6 +36,9 @@ pub enum Failure {
     /// The errors in a configuration, in order.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Configuration(Vec<JobFileError>),
+    /// Errors that values for these variables would resolve.
+    #[error("{errors}")]
+    Unset { errors: Box<Failure>, variables: Vec<String> },
     /// No agent was reached on the socket.
     #[error("{}", connect_error(socket, source))]
     Connect { socket: PathBuf, source: io::Error },
@@ -109,7 +112,9 @@ impl Failure {
 
     /// Replaces the advice to start an agent, which the standalone client cannot do.
     pub(crate) fn for_standalone_client(self) -> Self {
-        if self.refusal().hint.as_deref() != Some(NO_AGENT_HINT) {
+        let is_absent =
+            |error: &io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused);
+        if !matches!(&self, Failure::Connect { source, .. } if is_absent(source)) {
             return self;
         }
         let hint = "log in to a cell with `covey login`, or set one up with `covey init USER@HOST`";
@@ -198,6 +203,9 @@ impl Failure {
     pub(crate) fn refusal(&self) -> Refusal {
         let (code, hint) = match self {
             Failure::Refused(refusal) => return refusal.clone(),
+            Failure::Unset { errors, variables } => {
+                return errors.refusal().with_cause(|cause| cause.variables.clone_from(variables));
+            }
             Failure::Other { code, hint, .. } => (code.clone(), hint.as_deref()),
             Failure::JobFile(why) => (ErrorCode::Invalid, why.hint()),
             Failure::Configuration(errors) => {
@@ -225,30 +233,24 @@ impl Failure {
             Failure::TestsFailed { .. } => (ErrorCode::Failed, None),
             Failure::Interrupted { hint, .. } => (ErrorCode::Interrupted, Some(hint.as_str())),
         };
-        Refusal { code, message: self.to_string(), hint: hint.map(String::from) }
+        Refusal { code, message: self.to_string(), hint: hint.map(String::from), cause: None }
     }
 
     /// Returns the human-readable text, which says what was attempted, why it failed and what to do. `action`
     /// completes "cannot …".
     pub(crate) fn explain(&self, action: &str) -> String {
         let mut text = match self {
+            Failure::Unset { errors, .. } => return errors.explain(action),
             Failure::JobFile(why) if why.excerpt().is_some() => return why.explain(),
             Failure::Configuration(errors) => {
                 return errors.iter().map(JobFileError::explain).collect::<Vec<_>>().join("\n");
             }
-            Failure::JobFile(JobFileError::Read { file, source })
-                if action.ends_with(&format!(" {file}")) =>
-            {
+            Failure::JobFile(JobFileError::Read { file, source }) => {
                 format!("covey: cannot read {}: {source}", printable(file))
             }
             // This program built the message, so it is safe. `printable` would join its lines.
             Failure::Unsettled { message, .. } => format!("covey: {message}"),
             Failure::Interrupted { .. } | Failure::Reported { .. } => format!("covey: {self}"),
-            // The message has one clause for the cell and one for the registry, and no error code of its own.
-            Failure::Refused(refusal) if refusal.message.contains("no node has an image named ") => {
-                let message = printable(&refusal.message).replace(": this node has none; ", "; ");
-                format!("covey: cannot {action}:\n  {}", message.replace("; ", "\n  "))
-            }
             _ => format!("covey: cannot {action}: {}", relative_times(&printable(&self.to_string()))),
         };
         if let Some(hint) = self.refusal().hint {
@@ -260,7 +262,7 @@ impl Failure {
     /// The JSON document for programs.
     pub(crate) fn document(&self) -> Value {
         let mut error = json!(self.refusal());
-        let first = match self {
+        let first = match if let Failure::Unset { errors, .. } = self { errors } else { self } {
             Failure::JobFile(why) => Some(why),
             Failure::Configuration(errors) => errors.first(),
             _ => None,
@@ -287,16 +289,6 @@ mod tests {
         assert_eq!(
             failure.in_context("west").explain("run web"),
             "covey: try:\n  covey -c west job history web\n  hint: `covey -c west why web` shows this again"
-        );
-    }
-
-    #[test]
-    fn a_missing_image_has_a_line_for_each_place_that_was_searched() {
-        let message = "no node has an image named a:1: this node has none; registry r has no a:1";
-        let failure = Failure::from(Refusal::new(ErrorCode::NotFound, message, Some("load it")));
-        assert_eq!(
-            failure.explain("run a:1"),
-            "covey: cannot run a:1:\n  no node has an image named a:1\n  registry r has no a:1\n  hint: load it"
         );
     }
 }

@@ -213,7 +213,12 @@ fn told() -> Vec<PeerResponse> {
         PeerResponse::LastLine { text: "no database".into() },
         PeerResponse::Secret(SealedSecret { index: 9, sealed: Some("YWdl".into()) }),
         PeerResponse::Volumes(VolumeList { names: vec!["data".into()], bytes: 4096 }),
-        PeerResponse::Refused(Refusal { code: ErrorCode::Invalid, message: "no".into(), hint: None }),
+        PeerResponse::Refused(Refusal {
+            code: ErrorCode::Invalid,
+            message: "no".into(),
+            hint: None,
+            cause: None,
+        }),
         PeerResponse::Switch(wire::upgrades::Switch::Well),
         PeerResponse::Switch(wire::upgrades::Switch::Failed("why".into())),
         PeerResponse::KnownLevel(wire::upgrades::KnownLevel { level: 8, for_ms: 5 }),

@@ -401,6 +401,7 @@ pub(crate) fn replies() -> Vec<Reply> {
             code: ErrorCode::Conflict,
             message: "it is version 4 now".into(),
             hint: Some("read it again".into()),
+            cause: None,
         }),
         Reply::NotPlacer { placer: Some(NodeId(0xab)) },
     ]

@@ -62,7 +62,8 @@ fn joined() -> Vec<JoinResponse> {
         nodes,
     };
     let hint = Some("`covey token` on a member prints a new one".to_string());
-    let refusal = Refusal { code: ErrorCode::Denied, message: "the token is used up".into(), hint };
+    let refusal =
+        Refusal { code: ErrorCode::Denied, message: "the token is used up".into(), hint, cause: None };
     vec![
         JoinResponse::Node(Box::new(node)),
         JoinResponse::Principal(Box::new(principal)),

@@ -71,7 +71,7 @@ async fn a_principal_asks_any_node_and_is_known_by_name() {
     assert_eq!(stream.read::<Request>().await.unwrap(), Some(request()));
     stream.write(&Reply::Item(json!({"name": "n1"}))).await.unwrap();
     assert_eq!(answer.next().await.unwrap(), Some(Reply::Item(json!({"name": "n1"}))));
-    let refusal = Refusal { code: ErrorCode::Denied, message: "no".into(), hint: None };
+    let refusal = Refusal { code: ErrorCode::Denied, message: "no".into(), hint: None, cause: None };
     stream.write(&Reply::Error(refusal.clone())).await.unwrap();
     assert!(matches!(answer.next().await, Err(ClientError::Refused(told)) if told == refusal));
     // A disconnected client is noticed at the next write.

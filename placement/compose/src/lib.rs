@@ -38,13 +38,10 @@ pub use self::{
     stack::{Outline, ServiceName, convert, external_volumes, missing_variables, outline, stack_name},
     units::job_name,
     variables::{MissingVariable, is_enabled},
-    words::Advice,
 };
 
 /// A new volume is seeded from the subdirectory of this directory that has the volume's name.
 pub const FILL: &str = "/.covey/fill";
-/// The hint for a variable that needs a value.
-pub const UNSET_HINT: &str = "set it in the environment, or in the file .env";
 /// What to do if a server lacks a file, or would have to build an image.
 pub const NEEDS_CLIENT_HINT: &str =
     "deploy the stack from a git URL, or with `covey up` on a machine that has its files";

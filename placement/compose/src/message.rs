@@ -32,18 +32,29 @@ pub struct Message {
     pub text: String,
     /// What the user can do.
     pub hint: Option<String>,
+    /// The variable that has no value, if that is the error.
+    pub variable: Option<String>,
 }
 
 pub(crate) type Result<T = (), E = Message> = std::result::Result<T, E>;
 
 impl Place {
+    /// The error about a variable without a value. `state` follows its name.
+    pub(crate) fn lacks(&self, variable: &str, state: &str) -> Message {
+        let error = self.says(format!("the variable {variable} {state}"));
+        Message {
+            variable: Some(variable.to_owned()),
+            ..error.hint("set it in the environment, or in the file .env")
+        }
+    }
+
     /// Returns the line number, starting at 1.
     pub fn line(&self) -> usize {
         self.source.text.bytes().take(self.span.start).filter(|byte| *byte == b'\n').count() + 1
     }
 
     pub(crate) fn says(&self, text: impl fmt::Display) -> Message {
-        Message { place: self.clone(), text: text.to_string(), hint: None }
+        Message { place: self.clone(), text: text.to_string(), hint: None, variable: None }
     }
 
     /// Returns an error at this location, with a hint.

@@ -161,7 +161,6 @@ impl Variables {
             None => (value, operation),
         };
         let value = value.map(|text| Expanded { text, pwd_bytes: self.pwd_bytes.get(name).copied() });
-        let way = crate::UNSET_HINT;
         let invalid = || at.says(format!("`${{{inside}}}` is not a variable")).hint("write $$ for a dollar");
         match (rest.split_at_checked(1), value) {
             _ if name.is_empty() => Err(invalid()),
@@ -186,8 +185,8 @@ impl Variables {
                 }
                 Ok(Expanded::default())
             }
-            (Some(("?", "")), None) => at.refuse(format!("the variable {name} is required"), way),
-            (Some(("?", why)), None) => at.refuse(format!("the variable {name} is required: {why}"), way),
+            (Some(("?", "")), None) => Err(at.lacks(name, "is required")),
+            (Some(("?", why)), None) => Err(at.lacks(name, &format!("is required: {why}"))),
             _ => Err(invalid()),
         }
     }

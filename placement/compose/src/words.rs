@@ -1,5 +1,7 @@
 //! Translates job keys back into the words of a Compose file, for messages about a converted job.
 
+use serde_json::Value;
+
 use crate::{Job, Place};
 
 /// Job keys, each with the Compose keys that can set it. A key comes before the table that contains it.
@@ -42,31 +44,6 @@ const KEYS: &[(&str, &[&str])] = &[
     ("max_per.node", &["deploy.placement.max_replicas_per_node"]),
     ("max_unavailable", &["deploy.update_config.parallelism"]),
 ];
-
-/// Phrases of covey's advice, and what they are called in a Compose file.
-const PHRASES: [(&str, &str); 9] = [
-    ("`max_per` node", "`max_replicas_per_node`"),
-    ("`start`", "`start_period`"),
-    ("the job's file", "the Compose file"),
-    ("run it with kind = \"batch\" (in a Compose file, restart: \"no\")", "give it `restart: \"no\"`"),
-    (
-        "add no_links = true to that volume",
-        "ask an admin to deploy it; a team's members can deploy a stack that the team owns",
-    ),
-    ("add ports = [\"http\"] below [task]", "add the service's HTTP port, as in `expose: [8000]`"),
-    ("below [task], as in ports = [80], or set min = 1", "as in `expose: [80]`, or set `min: 1`"),
-    ("below [task], add a check such as ready = { command = [\"pg_isready\"] }", "add a `healthcheck`"),
-    ("; if the program serves as soon as it listens, ready = { tcp = \"PORT\" } is enough", ""),
-];
-
-/// What to do instead of a `covey set`.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Advice {
-    /// The changes to make in the files, as instructions.
-    pub edits: Vec<String>,
-    /// The command to run afterwards.
-    pub command: String,
-}
 
 /// Whether a dotted key is `table`, or is inside it.
 fn is_within(key: &str, table: &str) -> bool {
@@ -124,7 +101,16 @@ impl Job {
         format!("{} ({})", self.name_key(key), self.file_and_line(key))
     }
 
-    /// Replaces the job keys in a message with Compose keys, and a `covey set` with a change of the file.
+    /// Like [`Self::locate_key`], if the service sets the key. Of a range, the minimum counts.
+    pub fn locate_written(&self, key: &str) -> Option<String> {
+        let value = key.split('.').try_fold(&self.document, |outer, step| outer.get(step))?;
+        match value.is_object() {
+            true => self.locate_written(&format!("{key}.min")),
+            false => Some(self.locate_key(key)),
+        }
+    }
+
+    /// Replaces the names of job keys in a message with those of Compose keys.
     pub fn reword(&self, text: &str) -> String {
         let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"._".contains(c);
         let mut reworded = String::new();
@@ -140,69 +126,31 @@ impl Job {
                 None => reworded.push_str(piece),
             }
         }
-        let reworded = PHRASES.iter().fold(reworded, |text, (old, new)| text.replace(old, new));
-        self.reword_shortages(self.reword_commands(&reworded))
-    }
-
-    /// Replaces each `covey set` of this job that a message quotes with a change of the file.
-    pub fn reword_commands(&self, text: &str) -> String {
-        let mut reworded = text.to_owned();
-        for old in text.split('`').filter(|it| it.starts_with("covey ")) {
-            if let Some(Advice { edits, command }) = self.advise(old, None).filter(|it| !it.edits.is_empty())
-            {
-                let new = format!("`{command}` after you {}", edits.join(" and "));
-                reworded = reworded.replace(&format!("`{old}`"), &new);
-            }
-        }
         reworded
     }
 
-    /// Names the key that asks for a resource of which the nodes have too little.
-    fn reword_shortages(&self, mut text: String) -> String {
-        for resource in ["memory", "cpu"] {
-            let key = match &self.document["task"][resource] {
-                // The request is automatic.
-                amount if amount.is_null() || amount.is_object() && amount["min"].is_null() => continue,
-                amount if amount.is_object() => format!("task.{resource}.min"),
-                _ => format!("task.{resource}"),
-            };
-            text = text.replace(&format!("{resource}: needs "), &format!("{} needs ", self.locate_key(&key)));
-        }
-        text
-    }
-
-    /// Translates a command line that contains a `covey set` of this job. Only keys within `table` count, if it is given.
-    pub fn advise(&self, command: &str, table: Option<&str>) -> Option<Advice> {
-        let (before, rest) = command.split_once("covey set ")?;
-        let words = shlex::split(rest)?;
-        let end = words.iter().position(|word| word == "&&").unwrap_or(words.len());
-        let (own, after) = words.split_at(end);
-        let (job, arguments) = own.split_first()?;
-        if job.rsplit('/').next() != Some(self.name.as_str()) {
+    /// Says how to write a new value into the files, unless they have it or the key is not within `table`.
+    /// `text` is the value as `covey set` reads it.
+    pub fn describe_edit(
+        &self,
+        key: &str,
+        value: &Value,
+        text: String,
+        table: Option<&str>,
+    ) -> Option<String> {
+        if table.is_some_and(|table| !is_within(key, table)) || key == "task.image" && *value == self.image {
             return None;
         }
-        let edits = arguments
-            .iter()
-            .filter_map(|argument| argument.split_once('='))
-            .filter(|(key, _)| table.is_none_or(|table| is_within(key, table)))
-            .filter(|(key, value)| *key != "task.image" || *value != self.image)
-            .map(|(key, value)| self.describe_edit(key, value))
-            .collect();
-        let command = format!("{before}covey up {}", after.join(" ")).trim_end().to_owned();
-        Some(Advice { edits, command })
-    }
-
-    fn describe_edit(&self, key: &str, value: &str) -> String {
         if key == "task.ports"
             && let Some(edit) = self.describe_moved_port(value)
         {
-            return edit;
+            return Some(edit);
         }
+        // JSON is valid YAML.
+        let value = if value.is_object() { value.to_string() } else { text };
         let setting = match self.compose_key(key) {
-            Some(name) => format!("{name}: {}", compose_value(key, value)),
+            Some(name) => format!("{name}: {}", compose_value(key, &value)),
             None => {
-                let value =
-                    if value.starts_with('{') { value.replace("=\"", ": \"") } else { value.to_owned() };
                 key.rsplit('.').chain(["x-covey"]).enumerate().fold(value, |inner, (depth, name)| match depth
                 {
                     0 => format!("{name}: {inner}"),
@@ -211,13 +159,13 @@ impl Job {
             }
         };
         let line = self.file_and_line(key);
-        format!("set `{setting}` in the service `{}` ({line})", self.service_name)
+        Some(format!("set `{setting}` in the service `{}` ({line})", self.service_name))
     }
 
     /// `ports` is a list in which one item has the form `NAME=EXPECTED:FOUND`.
-    fn describe_moved_port(&self, ports: &str) -> Option<String> {
-        let ports: Vec<String> = serde_json::from_str(ports).ok()?;
-        let (expected, found) = ports.iter().find_map(|port| port.split_once('=')?.1.split_once(':'))?;
+    fn describe_moved_port(&self, ports: &Value) -> Option<String> {
+        let mut ports = ports.as_array()?.iter().filter_map(Value::as_str);
+        let (expected, found) = ports.find_map(|port| port.split_once('=')?.1.split_once(':'))?;
         let mut published = self.document["publish"].as_array().into_iter().flatten();
         let position =
             published.position(|item| item.as_str().and_then(|it| it.rsplit(':').next()) == Some(expected));

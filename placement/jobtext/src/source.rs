@@ -223,7 +223,8 @@ pub struct Rejected {
 impl Rejected {
     /// Attributes a refusal to a place.
     pub fn at(place: &Place, refusal: Refusal) -> Rejected {
-        let error = Message { place: place.clone(), text: refusal.message, hint: refusal.hint };
+        let error =
+            Message { place: place.clone(), text: refusal.message, hint: refusal.hint, variable: None };
         let mut rejected = Rejected::from(vec![error]);
         rejected.refusal.code = refusal.code;
         rejected
@@ -238,6 +239,7 @@ impl Rejected {
             place: job.place_of(&blamed.path).clone(),
             text: job.reword(&refusal.message),
             hint: refusal.hint.as_ref().map(|hint| job.reword(hint)),
+            variable: None,
         };
         Rejected { refusal: reword_refusal(refusal, jobs), errors: vec![error] }
     }
@@ -245,7 +247,7 @@ impl Rejected {
 
 impl From<Vec<Message>> for Rejected {
     fn from(errors: Vec<Message>) -> Rejected {
-        let Some(Message { place, text, hint }) = errors.first() else {
+        let Some(Message { place, text, hint, .. }) = errors.first() else {
             return Refusal::invalid("the Compose files are not valid").into();
         };
         let message = format!("{}:{}: {text}", place.source.path.display(), place.line());
@@ -516,11 +518,15 @@ mod tests {
         let jobs = source.convert(&Variables::new(), &Facts::default()).unwrap().jobs;
         let line = |refusal| Rejected::blaming(refusal, &jobs).errors[0].place.line();
         assert_eq!(
-            line(Refusal::denied("`ann` lacks rights that the job shop-web needs: privileged", "")),
+            line(
+                Refusal::denied("no", "")
+                    .of_job("shop-web")
+                    .with_cause(|cause| cause.rights = vec!["privileged".into()])
+            ),
             5
         );
         assert_eq!(
-            line(Refusal::conflict("job ann/shop-web cannot publish the port 8080: bob/db has it", "")),
+            line(Refusal::conflict("no", "").of_job("shop-web").with_cause(|cause| cause.port = Some(8080))),
             6
         );
     }

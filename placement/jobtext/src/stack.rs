@@ -101,12 +101,12 @@ fn error_in(job: &compose::Job, counts: impl Fn(&str) -> bool) -> Option<Message
     let text = format!("{}: {}", job.name_key(&path.join(".")), job.reword(&error.message));
     let hint = error.hint.map(|hint| job.reword(&hint));
     let place = job.place_of(&path).clone();
-    path.first().is_none_or(|key| counts(key)).then_some(Message { place, text, hint })
+    path.first().is_none_or(|key| counts(key)).then_some(Message { place, text, hint, variable: None })
 }
 
 /// Gives the converter's errors or notes the form that the HTTP API returns.
 pub fn diagnostics(messages: Vec<Message>) -> Vec<Diagnostic> {
-    let diagnostic = |Message { place, text, hint }: Message| Diagnostic {
+    let diagnostic = |Message { place, text, hint, .. }: Message| Diagnostic {
         file: Some(place.source.path.display().to_string()),
         ..Diagnostic::from(error_at(&place, text, hint))
     };

@@ -2,54 +2,42 @@
 
 use api::documents::why::{Diagnosis, FailureKind, FailureStage, Why, WhyJob};
 use compose::Job;
-use model::{error::Refusal, problem::Problem};
+use model::{
+    error::Refusal,
+    fix::{Action, Fix},
+    problem::Problem,
+};
 use serde_json::Value;
 
 use crate::blame::refused_key;
 
-/// What marks a status text that has a translation.
-const JOB_WORDS: [&str; 6] =
-    ["covey set ", "the job's file", "memory: needs ", "cpu: needs ", "`max_per`", "`max_unavailable`"];
-
-/// Whether a status text is worth the conversion of its stack.
-pub fn has_job_words(text: &str) -> bool {
-    JOB_WORDS.iter().any(|words| text.contains(words))
+/// Whether a fix changes a job's definition, which a Compose file would undo.
+pub fn changes_job(fix: &Fix) -> bool {
+    fix.actions.iter().any(|action| matches!(action, Action::Set { .. }))
 }
 
-/// Rewrites a status text, such as the reason for which a task waits.
-pub fn reword_status(text: &mut String, job: &Job) {
-    if has_job_words(text) {
-        *text = job.reword(text);
+/// Rewrites the explanation of a job for the user `asker`.
+pub fn reword_job(why: &mut WhyJob, job: &Job, asker: &str) {
+    why.list.items.iter_mut().for_each(|task| reword_task(task, job, asker));
+    why.diagnoses.iter_mut().for_each(|diagnosis| reword_diagnosis(diagnosis, job, asker));
+    why.names.iter_mut().flatten().for_each(|problem| problem.hint = job.reword(&problem.hint));
+}
+
+/// Rewrites the explanation of a task for the user `asker`.
+pub fn reword_task(why: &mut Why, job: &Job, asker: &str) {
+    for obstacle in &mut why.obstacles {
+        obstacle.place = obstacle.key.as_ref().and_then(|key| job.locate_written(key));
     }
-}
-
-/// Rewrites the explanation of a job.
-pub fn reword_job(why: &mut WhyJob, job: &Job) {
-    why.list.items.iter_mut().for_each(|task| reword_task(task, job));
-    why.diagnoses.iter_mut().for_each(|diagnosis| reword_diagnosis(diagnosis, job));
-    for problem in why.names.iter_mut().flatten() {
-        problem.hint = match problem.hint.contains("ports = [") {
-            true => format!("write the port that the program uses in {}", job.locate_key("task.ports")),
-            false => job.reword(&problem.hint),
-        };
-    }
-}
-
-/// Rewrites the explanation of a task.
-pub fn reword_task(why: &mut Why, job: &Job) {
-    why.reason.iter_mut().for_each(|reason| reword_status(reason, job));
-    why.obstacles.iter_mut().for_each(|obstacle| reword_status(&mut obstacle.text, job));
-    why.fixes.iter_mut().for_each(|fix| reword_fix(&mut fix.command, &mut fix.text, job, None));
-    why.diagnosis.iter_mut().for_each(|diagnosis| reword_diagnosis(diagnosis, job));
+    why.fixes.iter_mut().for_each(|fix| reword_fix(fix, job, None, asker));
+    why.diagnosis.iter_mut().for_each(|diagnosis| reword_diagnosis(diagnosis, job, asker));
 }
 
 /// Rewrites an item in the list of the cell's problems.
 pub fn reword_problem(problem: &mut Problem, job: &Job) {
-    reword_status(&mut problem.cause, job);
-    problem.fixes.iter_mut().for_each(|fix| reword_fix(&mut fix.command, &mut fix.text, job, None));
+    problem.fixes.iter_mut().for_each(|fix| reword_fix(fix, job, None, ""));
 }
 
-fn reword_diagnosis(diagnosis: &mut Diagnosis, job: &Job) {
+fn reword_diagnosis(diagnosis: &mut Diagnosis, job: &Job, asker: &str) {
     let has = |key: &str| !job.document["task"][key].is_null();
     let key = match diagnosis.kind.known() {
         Some(FailureKind::OutOfMemory) => "task.memory",
@@ -65,15 +53,29 @@ fn reword_diagnosis(diagnosis: &mut Diagnosis, job: &Job) {
     diagnosis.place = Some(job.locate_key(key));
     // After a rollback, `covey set` repeats all changes of the failed version. The file already has those.
     let table = diagnosis.stage.is(FailureStage::RolledBack).then_some(key);
-    diagnosis.fixes.iter_mut().for_each(|fix| reword_fix(&mut fix.command, &mut fix.text, job, table));
+    diagnosis.fixes.iter_mut().for_each(|fix| reword_fix(fix, job, table, asker));
 }
 
-fn reword_fix(command: &mut String, text: &mut String, job: &Job, table: Option<&str>) {
-    *text = job.reword(text);
-    let Some(advice) = job.advise(command, table) else { return };
-    *command = advice.command;
-    if !advice.edits.is_empty() {
-        *text = format!("{}, and deploy again ({text})", advice.edits.join(", "));
+/// Replaces a `covey set` of this job with a change of the file and `covey up`. Only keys within `table` count, if it is given.
+fn reword_fix(fix: &mut Fix, job: &Job, table: Option<&str>, asker: &str) {
+    fix.text = job.reword(&fix.text);
+    for action in &mut fix.actions {
+        if let Action::Set { job: key, values, .. } = action
+            && key.name == job.name
+        {
+            let edits: Vec<String> = values
+                .iter()
+                .filter_map(|it| job.describe_edit(&it.key, &it.value, it.text(), table))
+                .collect();
+            *action = Action::covey(["up"]);
+            if !edits.is_empty() {
+                fix.text = format!("{}, and deploy again ({})", edits.join(", "), fix.text);
+            }
+        }
+    }
+    // A cell of 2.1 sends only the command.
+    if !fix.actions.is_empty() {
+        *fix = std::mem::take(fix).for_user(asker);
     }
 }
 

@@ -84,7 +84,9 @@ impl Ledger {
                     return Err(Refusal::invalid(format_args!(
                         "job {job} allows `{owner}`, but this cell has no such owner"
                     ))
-                    .with_hint(&hint));
+                    .with_hint(&hint)
+                    .of_job(&job.name)
+                    .of_key("allow"));
                 }
             }
         }
@@ -250,6 +252,7 @@ impl Ledger {
         let names = rights.join(" ");
         let hint = self.task_hint(principal, rights);
         Refusal::denied(format_args!("the task {who} lacks rights that {what} needs: {names}"), &hint)
+            .with_cause(|cause| cause.rights = rights.to_vec())
     }
 
     /// Checks that both the job's owner and its submitter have the rights that its `identity` lists.
@@ -334,8 +337,9 @@ impl Ledger {
             true => format!("an admin can create a token with --grant {}", shell_words(rights, " --grant ")),
             false => format!("an admin can grant it: covey user grant {who} {}", shell_words(rights, " ")),
         };
-        let rights = rights.join(" ");
-        Refusal::denied(format_args!("`{who}` lacks rights that {what} needs: {rights}"), &hint)
+        let names = rights.join(" ");
+        Refusal::denied(format_args!("`{who}` lacks rights that {what} needs: {names}"), &hint)
+            .with_cause(|cause| cause.rights = rights.to_vec())
     }
 
     /// Says how a task can get the `rights` that it lacks.

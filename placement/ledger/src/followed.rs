@@ -103,6 +103,9 @@ pub enum Attempt {
     },
     Failed {
         text: String,
+        /// The variables without which the commit cannot be released. The ledger stores them from the level of 2.2.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        missing_variables: Vec<String>,
     },
 }
 

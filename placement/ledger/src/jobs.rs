@@ -328,7 +328,7 @@ impl Ledger {
                         format!("job {job} cannot publish the port {port}: the stopped job {other} has it");
                     let hint =
                         format!("use another port, or ask its owner to remove that job: covey rm {other}");
-                    return Err(Refusal::conflict(message, &hint));
+                    return Err(Refusal::conflict(message, &hint).of_port(job, port.port));
                 }
             }
         }
@@ -390,7 +390,8 @@ impl Ledger {
             return Err(Refusal::conflict(
                 message,
                 "give that job a `domain` instead, or publish another port",
-            ));
+            )
+            .of_port(job, port));
         }
         let mut of_owners = BTreeMap::<&str, usize>::new();
         taken
@@ -435,5 +436,5 @@ impl Ledger {
 fn port_taken(job: &JobKey, port: &Published, other: &JobKey) -> Refusal {
     let message = format_args!("job {job} cannot publish the port {port}: job {other} has it");
     let hint = format!("use another port, or stop the other job: covey stop {other}");
-    Refusal::conflict(message, &hint)
+    Refusal::conflict(message, &hint).of_port(job, port.port)
 }

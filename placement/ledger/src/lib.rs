@@ -131,7 +131,6 @@ pub use crate::{
         replicas,
         seeds::Seeds,
     },
-    wording::shell_word,
 };
 
 /// One entry of the log. Written as JSON with named fields. Unknown fields are ignored.

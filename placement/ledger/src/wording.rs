@@ -1,18 +1,11 @@
 //! Helpers for the reasons of rejections and their messages.
 
+use model::util::text::shell_word;
 use model::{error::MAX_REFUSAL_BYTES, ids::Version, util::text::truncate};
 
 /// Copies as much of an unchecked input as a message can show. This bounds the size of stored reasons.
 pub(crate) fn excerpt(input: &str) -> String {
     truncate(input.into(), MAX_REFUSAL_BYTES)
-}
-
-/// Quotes a word for a POSIX shell, if it needs that.
-pub fn shell_word(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_alphanumeric() || "=./:@_-".contains(c)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// Joins arguments for a command in a hint. An admin may paste it, and a right can contain any path that a user has chosen.

@@ -98,6 +98,30 @@ pub struct Refusal {
     pub code: ErrorCode,
     pub message: String,
     pub hint: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Box<Cause>>,
+}
+
+/// What a refusal is about. Programs read this instead of the message.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "RefusalCause")]
+pub struct Cause {
+    /// The name of the submitted job.
+    pub job: Option<String>,
+    /// One of the job's routes, as `NAME[/PATH]`.
+    pub route: Option<String>,
+    /// A key of the route or of the job. Without a job, it is a field of the request or a setting of the cell.
+    pub key: Option<String>,
+    /// A port that the job publishes.
+    pub port: Option<u16>,
+    /// The rights that are missing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rights: Vec<String>,
+    /// The variables that have no value.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub variables: Vec<String>,
 }
 
 impl Refusal {
@@ -112,6 +136,7 @@ impl Refusal {
             code,
             message: truncate(message.to_string(), MAX_REFUSAL_BYTES),
             hint: hint.map(|hint| truncate(hint.to_string(), MAX_REFUSAL_BYTES)),
+            cause: None,
         }
     }
 
@@ -148,6 +173,32 @@ impl Refusal {
     /// Replaces the hint, which tells the user what to do next.
     pub fn with_hint(self, hint: &str) -> Self {
         Refusal { hint: Some(truncate(hint.to_string(), MAX_REFUSAL_BYTES)), ..self }
+    }
+
+    /// Names the submitted job that has caused the refusal.
+    pub fn of_job(self, job: &str) -> Self {
+        self.with_cause(|cause| cause.job = Some(job.to_owned()))
+    }
+
+    /// Names the route that has caused the refusal.
+    pub fn of_route(self, job: &JobKey, route: &impl fmt::Display) -> Self {
+        self.of_job(&job.name).with_cause(|cause| cause.route = Some(route.to_string()))
+    }
+
+    /// Names the published port that has caused the refusal.
+    pub fn of_port(self, job: &JobKey, port: u16) -> Self {
+        self.of_job(&job.name).with_cause(|cause| cause.port = Some(port))
+    }
+
+    /// Names the key that has caused the refusal.
+    pub fn of_key(self, key: &str) -> Self {
+        self.with_cause(|cause| cause.key = Some(key.to_owned()))
+    }
+
+    /// Sets fields of the cause.
+    pub fn with_cause(mut self, set: impl FnOnce(&mut Cause)) -> Self {
+        set(self.cause.get_or_insert_default());
+        self
     }
 
     /// Appends the hint to the message, for a place that shows only one text.

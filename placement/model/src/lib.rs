@@ -13,7 +13,7 @@ pub mod capacity;
 pub mod ceilings;
 pub mod change;
 pub mod error;
-mod fix;
+pub mod fix;
 pub mod gpu_pool;
 pub mod ids;
 pub mod image;

@@ -77,6 +77,9 @@ pub struct CopyReport {
     pub resync_percent: Option<u8>,
     /// Why the copy has failed, cannot grow, or cannot reach the other copy.
     pub problem: Option<String>,
+    /// Whether the file system is smaller than the disk image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_too_small: bool,
     /// A container image that a secondary still lacks to run the tasks: its name, and why the fetch fails if it does.
     pub awaited_image: Option<String>,
     /// How far the copy has got. `None` while it takes writes, because the position would be outdated on arrival.

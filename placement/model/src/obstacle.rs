@@ -277,6 +277,18 @@ impl Infeasible {
         }
     }
 
+    /// The dotted key of the job that asks for what is missing.
+    pub fn key(&self) -> Option<String> {
+        match self {
+            Infeasible::InsufficientResource { resource, .. } => {
+                Some(format!("task.{}", resource_name(resource)))
+            }
+            Infeasible::MaxPer { label, .. } => Some(format!("max_per.{label}")),
+            Infeasible::DrainWaitsForPlace { .. } => Some("max_unavailable".to_owned()),
+            _ => None,
+        }
+    }
+
     /// Whether the task had data in this cell and cannot reach it now. Such a wait can last indefinitely.
     pub fn is_cut_off_from_data(&self) -> bool {
         matches!(self, Infeasible::VolumeUnavailable(volume) if volume.cause != Unavailability::NotRestored)

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::{fix::Fix, problem_kind::ProblemKind};
 use crate::{
+    fix::{Action, CellVerb},
     ids::{JobKey, NodeId},
     job::Band,
     util::open_enum::OpenEnum,
@@ -82,10 +83,7 @@ impl Problem {
         let Some(job) = self.private_to.as_deref().filter(|job| !may_read(job)) else { return self };
         let cause = format!("{job} has a problem whose details you may not read");
         let hint = "its owner or an admin can see them with `covey cell doctor`".to_owned();
-        let fixes = vec![Fix {
-            command: "covey cell doctor".into(),
-            text: "shows them to its owner or an admin".into(),
-        }];
+        let fixes = vec![Fix::new(CellVerb::Doctor, "shows them to its owner or an admin")];
         Problem { cause, effect: "it affects only that job".into(), hint, fixes, ..self }
     }
 
@@ -95,8 +93,8 @@ impl Problem {
     }
 
     /// Adds a command that helps. `text` says what it does, or when to use it.
-    pub fn with_fix(mut self, command: impl Into<String>, text: impl Into<String>) -> Problem {
-        self.fixes.push(Fix { command: command.into(), text: text.into() });
+    pub fn with_fix(mut self, action: impl Into<Action>, text: impl Into<String>) -> Problem {
+        self.fixes.push(Fix::new(action, text));
         self
     }
 }

@@ -23,17 +23,6 @@ use crate::{
     sizing::Sizing,
 };
 
-/// The prefix that a node adds to the reason for a stop in its report.
-pub const STOPPING_PREFIX: &str = "stopping: ";
-
-/// The start of the `reason` of a task that is running, but is not ready.
-pub const NOT_READY_PREFIX: &str = "not ready: ";
-
-/// Returns a task's `reason` for use in a sentence that already says that the task is not ready.
-pub fn why_not_ready(reason: &str) -> &str {
-    reason.strip_prefix(NOT_READY_PREFIX).unwrap_or(reason)
-}
-
 /// The state of a task, as users see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Default)]
 #[serde(rename_all = "snake_case")]

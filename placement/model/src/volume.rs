@@ -6,7 +6,10 @@ use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{fix::Fix, ids::JobKey};
+use crate::{
+    fix::{Action, CellVerb, Fix, JobVerb, NodeVerb},
+    ids::JobKey,
+};
 
 /// A volume for which a task waits.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -48,32 +51,33 @@ impl UnavailableVolume {
     pub fn ways_out(&self) -> Vec<Fix> {
         let UnavailableVolume { key, node, .. } = self;
         let mut ways = Vec::new();
-        let mut add =
-            |command: &str, text: &str| ways.push(Fix { command: command.into(), text: text.into() });
+        let mut add = |actions: Vec<Action>, text: &str| ways.push(Fix::steps(actions, text));
+        let on_task = |verb: JobVerb, options: &[&str]| verb.with_options(&key.job, key.index, options);
+        let list = || vec![CellVerb::ListVolumes.into()];
         match self.cause {
             Unavailability::OutOfSync | Unavailability::PartlyMirrored | Unavailability::CopyFailed => add(
-                "covey volume ls",
+                list(),
                 &format!("bring back {node} or its disk: the task then continues with all its data"),
             ),
             Unavailability::InDoubt => {
-                add("covey volume ls", "start the nodes of both copies, so that covey can compare them")
+                add(list(), "start the nodes of both copies, so that covey can compare them")
             }
             Unavailability::WentBack => add(
-                "covey volume ls",
+                list(),
                 "see which node has the other copy, and start it: if that copy is in sync, no data is lost",
             ),
             Unavailability::NodeGone => add(
-                &format!("covey report events --about {node}"),
+                vec![NodeVerb::Events.on(node)],
                 &format!("wait for {node}, or start it again: the task then continues with its data"),
             ),
             Unavailability::Missing => add(
-                "covey volume ls",
+                list(),
                 &format!(
                     "check that the disk with the volumes of {node} is mounted: the task then continues"
                 ),
             ),
             Unavailability::DiskFailed => add(
-                &format!("covey task cp {key}:PATH ."),
+                vec![Action::covey(["task", "cp", &format!("{key}:PATH"), "."])],
                 &format!(
                     "save files while the task runs; then repair the file system of {node} and reboot it, \
                      and the task continues with its data"
@@ -81,7 +85,7 @@ impl UnavailableVolume {
             ),
             Unavailability::NodeRemoved | Unavailability::NotRestored => {}
         }
-        let promote = &format!("covey volume promote {key}");
+        let promote = vec![on_task(JobVerb::PromoteVolumes, &[])];
         match self.cause {
             Unavailability::OutOfSync => add(
                 promote,
@@ -94,17 +98,17 @@ impl UnavailableVolume {
                 add(promote, "check the other copy; with --accept-loss, use it without the unmirrored data")
             }
             Unavailability::InDoubt => add(
-                &format!("covey volume promote {key} --on NODE"),
+                vec![on_task(JobVerb::PromoteVolumes, &["--on", "NODE"])],
                 "check that copy; with --accept-loss, use it and lose what only the other has",
             ),
             _ => {}
         }
         // A task keeps running on a failed disk, and its volumes cannot change under it.
-        let while_stopped = |command: String| match self.cause {
+        let while_stopped = |verb: JobVerb| match self.cause {
             Unavailability::DiskFailed => {
-                format!("covey stop {key} --wait && {command} && covey restart {key}")
+                vec![on_task(JobVerb::Stop, &["--wait"]), on_task(verb, &[]), on_task(JobVerb::Restart, &[])]
             }
-            _ => command,
+            _ => vec![on_task(verb, &[])],
         };
         // In a new cell, all members of a cluster are restored together.
         let restore = if self.cause == Unavailability::NotRestored {
@@ -118,9 +122,9 @@ impl UnavailableVolume {
                 "if there is a backup, discard the copy on {node} and restore it, without what was written \
                  since; never restore one member of a cluster such as etcd: replace it with an empty member"
             );
-            add(&format!("covey volume restore {key} --replace"), &text);
+            add(vec![on_task(JobVerb::Restore, &["--replace"])], &text);
         } else if self.name != STAY_VOLUME {
-            add(&while_stopped(format!("covey volume restore {key}")), restore);
+            add(while_stopped(JobVerb::Restore), restore);
         }
         let mut start_empty = "start the task without its data".to_string();
         if matches!(self.cause, Unavailability::NodeGone | Unavailability::DiskFailed) {
@@ -132,7 +136,7 @@ impl UnavailableVolume {
                  `covey stop SIDECAR/0 && covey volume start-empty SIDECAR/0 && covey restart SIDECAR/0`",
             );
         }
-        add(&while_stopped(format!("covey volume start-empty {key}")), &start_empty);
+        add(while_stopped(JobVerb::StartEmpty), &start_empty);
         ways
     }
 }

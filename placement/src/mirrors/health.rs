@@ -39,6 +39,8 @@ pub struct MirrorHealth {
     pub used_percent: Option<u8>,
     /// Why the mirror is degraded. In another state it is a lesser problem, such as a disk image that cannot grow.
     pub reason: Option<String>,
+    /// Whether `reason` keeps the volumes from getting the size that their job asks for.
+    pub cannot_grow: bool,
     /// Set if the last comparison has found that the copies differ.
     pub differing_bytes: Option<u64>,
 }
@@ -52,12 +54,15 @@ pub fn health(mirror: &Mirror, intent: &Intent, view: &View) -> MirrorHealth {
         let problem = live_copy(view, node, mirror.id)?.problem.as_ref()?;
         Some(format!("{}: {problem}", node_name(view, node)))
     });
+    let mut cannot_grow = primary
+        .is_some_and(|copy| copy.problem.is_some() && (copy.is_too_small || copy.bytes < mirror.bytes));
     let (state, reason) = match defect(mirror, view) {
         Some(defect) => (MirrorState::Degraded, Some(defect)),
         None if pair.in_sync => {
             let mirrored = intent.volumes.mirror(mirror.id).and_then(|(key, _)| intent.mirrors.get(key));
             let failover = mirrored.and_then(|it| failover_problem(it, intent, view));
             let growth = mirrored.and_then(|it| growth_problem(it, intent, view));
+            cannot_grow |= growth.is_some();
             let image = mirrored.and_then(|it| {
                 handover::wait_for_image(it, view).filter(|_| handover::is_wanted(it, intent, view))
             });
@@ -75,6 +80,7 @@ pub fn health(mirror: &Mirror, intent: &Intent, view: &View) -> MirrorHealth {
         size_bytes: primary.map(|copy| copy.bytes).filter(|bytes| *bytes > 0).unwrap_or(mirror.bytes),
         used_percent: primary.and_then(|copy| copy.used_percent),
         reason,
+        cannot_grow,
         differing_bytes: mirror.differing_bytes(),
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ledger::{Command, Expect, UpdateState};
 use model::{
+    fix::{Action, JobVerb, Setting},
     ids::{JobKey, Principal, TaskKey},
     obstacle::Infeasible,
     resources::MEMORY,
@@ -11,7 +12,7 @@ use model::{
 };
 use serde_json::{Value, json};
 
-use super::{Fix, LimitKill, exact_amount, largest, search::search, short_name, task_key, waiting_update};
+use super::{Fix, LimitKill, exact_amount, largest, search::search, task_key, waiting_update};
 use crate::{
     forecast::{Forecast, HasTime},
     intent::{DesiredJob, Verdict},
@@ -25,8 +26,6 @@ pub(super) struct Question<'a> {
     pub(super) rest: &'a Plan,
     pub(super) wanted: &'a DesiredJob,
     pub(super) asker: &'a str,
-    /// The job's name as the requesting user would write it.
-    pub(super) name: &'a str,
     /// The first index that has obstacles.
     pub(super) index: Option<u32>,
     /// Whether the question is about the whole job.
@@ -94,10 +93,9 @@ impl Question<'_> {
         ledger.role(&asker).is_none() || ledger.authorize(&asker, command).is_ok()
     }
 
-    /// What `covey set` submits for these dotted keys and values, and its command line.
-    pub(super) fn set(&self, values: &[(String, Value)]) -> (Command, String) {
+    /// What `covey set` submits for these dotted keys and values, and its action.
+    pub(super) fn set(&self, values: &[(String, Value)]) -> (Command, Action) {
         let mut document = self.wanted.record.document.value();
-        let mut line = format!("covey set {}", self.name);
         for (key, value) in values {
             let place = key.split('.').try_fold(&mut document, |outer, step| match outer {
                 Value::Array(items) => items.get_mut(step.parse::<usize>().ok()?),
@@ -105,15 +103,14 @@ impl Question<'_> {
                 _ => None,
             });
             place.into_iter().for_each(|place| place.clone_from(value));
-            line.push_str(&match value {
-                Value::String(text) => format!(" {key}={text}"),
-                Value::Array(_) => format!(" '{key}={value}'"),
-                _ => format!(" {key}={value}"),
-            });
         }
         let job = self.wanted.key.clone();
         let images = self.wanted.record.images.clone();
-        (Command::submit(job, document, images, Expect::Any), line)
+        let values = values.iter().cloned().map(|(key, value)| Setting { key, value }).collect();
+        (
+            Command::submit(job.clone(), document, images, Expect::Any),
+            Action::Set { job, values, again: false },
+        )
     }
 
     /// Returns the dotted path from which the index gets a `[task]` key.
@@ -124,7 +121,7 @@ impl Question<'_> {
     fn run_again(&self) -> Option<Fix> {
         let record = &self.wanted.record;
         (record.stopped && record.summary.is_none() && record.run.is_none())
-            .then(|| Fix::new(format!("covey start {}", self.name), "starts it again", 1))
+            .then(|| Fix::new(JobVerb::Start.on(&self.wanted.key), "starts it again").with_cost(1))
     }
 
     /// Suggests how to continue or abort an update that is waiting for a user or for other jobs.
@@ -136,23 +133,24 @@ impl Question<'_> {
         let from = update.from.number;
         let to = update.to.number;
         let fix =
-            |verb: &str, text: String, cost| Fix::new(format!("covey job {verb} {}", self.name), text, cost);
+            |verb: JobVerb, text: String, cost| Fix::new(verb.on(&self.wanted.key), text).with_cost(cost);
         let mut fixes = match update.state {
             UpdateState::Queued => self.inspect_earlier_jobs(),
-            UpdateState::Moving => Vec::from([fix("promote", format!("approves version {to}"), 1)]),
-            UpdateState::Halted => Vec::from([fix("resume", format!("tries version {to} again"), 1)]),
-            _ => Vec::from([fix("resume", format!("resumes the update to version {to}"), 1)]),
+            UpdateState::Moving => Vec::from([fix(JobVerb::Promote, format!("approves version {to}"), 1)]),
+            UpdateState::Halted => Vec::from([fix(JobVerb::Resume, format!("tries version {to} again"), 1)]),
+            _ => Vec::from([fix(JobVerb::Resume, format!("resumes the update to version {to}"), 1)]),
         };
-        fixes.push(fix("abort", format!("rolls back to version {from}"), 2));
+        fixes.push(fix(JobVerb::Abort, format!("rolls back to version {from}"), 2));
         fixes
     }
 
     /// Suggests looking at the jobs in `after`, because no command can make a queued update begin before them.
     fn inspect_earlier_jobs(&self) -> Vec<Fix> {
         let inspect = |name: &String| {
-            let job = JobKey { owner: self.wanted.key.owner.clone(), name: name.clone() };
-            let command = format!("covey why {}", short_name(&job, self.asker));
-            Fix::new(command, format!("shows whether {name} is ready"), 0)
+            Fix::new(
+                JobVerb::Why.on(&self.wanted.key.sibling(name)),
+                format!("shows whether {name} is ready"),
+            )
         };
         self.wanted.job.iter().flat_map(|job| &job.after).map(inspect).collect()
     }
@@ -162,7 +160,7 @@ impl Question<'_> {
         let failed =
             self.wanted.verdict(index) == Verdict::Finished && !self.wanted.record.has_succeeded(index);
         let text = "shows what it wrote before it failed";
-        failed.then(|| Fix::new(format!("covey logs {}/{index}", self.name), text, 0))
+        failed.then(|| Fix::new(JobVerb::Logs.on_task(&self.wanted.key, index), text))
     }
 
     /// Suggests what to do about a task that is waiting for its data.
@@ -172,7 +170,7 @@ impl Question<'_> {
             Infeasible::VolumeUnavailable(volume) => volume.ways_out(),
             _ => Vec::new(),
         });
-        ways.zip(0..).map(|(way, cost)| Fix::new(way.command, way.text, cost)).collect()
+        ways.zip(0..).map(|(way, cost)| way.with_cost(cost)).collect()
     }
 
     /// Suggests restarting an index that was stopped, has failed, or was recently refused.
@@ -193,35 +191,34 @@ impl Question<'_> {
     pub(super) fn try_restart(&self, index: u32, text: &str) -> Option<Fix> {
         let after = self.after([Command::Restart { job: self.wanted.key.clone(), index: Some(index) }])?;
         let has_place = !after.rest.pending.contains_key(&self.wanted.task(index));
-        has_place.then(|| Fix::new(format!("covey restart {}/{index}", self.name), text, 1))
+        has_place.then(|| Fix::new(JobVerb::Restart.on_task(&self.wanted.key, index), text).with_cost(1))
     }
 
     fn load_image(&self, index: u32) -> Option<Fix> {
         let image = &self.wanted.template(index)?.image;
         // An alloc has no image.
-        (!image.is_empty() && !self.wanted.record.images.contains_key(image)).then(|| Fix {
-            command: self.set(&[(self.key_of("image"), json!(image))]).1,
-            text: format!(
+        (!image.is_empty() && !self.wanted.record.images.contains_key(image)).then(|| {
+            let text = format!(
                 "looks the image up again; `covey image load FILE --name {image}` adds it to the cell"
-            ),
-            cost: 2,
+            );
+            Fix::new(self.set(&[(self.key_of("image"), json!(image))]).1, text).with_cost(2)
         })
     }
 
     /// Suggests a higher limit after an OOM kill.
     pub(super) fn more_memory(&self, kill: LimitKill<'_>) -> Option<Fix> {
-        let mut fix = kill.fix(&self.cell.ledger, self.asker)?;
-        let effect = self.effect_of_raise(kill, &fix.command);
+        let mut fix = kill.fix(&self.cell.ledger)?;
+        let effect = self.effect_of_raise(kill, &fix.actions);
         fix.text.push_str(effect.unwrap_or_default());
         Some(fix)
     }
 
-    /// Forecasts what `command` does to the task, if the command only sets the task's limit.
-    fn effect_of_raise(&self, kill: LimitKill<'_>, command: &str) -> Option<&'static str> {
+    /// Forecasts what `actions` do to the task, if they only set the task's limit.
+    fn effect_of_raise(&self, kill: LimitKill<'_>, actions: &[Action]) -> Option<&'static str> {
         let job = self.wanted.job.as_deref().ok()?;
         let limit = exact_amount(MEMORY, kill.raise(&self.cell.ledger, job)?.to);
-        let (submit, line) = self.set(&[(kill.limit_key(&self.wanted.record, job), json!(limit))]);
-        let copy = copy_of(self.cell, self.wanted.task(kill.index)).filter(|_| line == command)?;
+        let (submit, action) = self.set(&[(kill.limit_key(&self.wanted.record, job), json!(limit))]);
+        let copy = copy_of(self.cell, self.wanted.task(kill.index)).filter(|_| actions == [action])?;
         let after = self.after([submit])?;
         if after.rest.waits(copy.key) {
             return Some(", but the change would have to wait (add --dry-run to see why)");
@@ -250,7 +247,7 @@ impl Question<'_> {
         let count = self.wanted.record.count().into();
         (!raised(0).is_empty() && works(count)).then(|| {
             let by = largest(0..=count, |by| !works(by)) + 1;
-            Fix::new(self.set(&raised(by)).1, "more of its tasks can fail together", 25)
+            Fix::new(self.set(&raised(by)).1, "more of its tasks can fail together").with_cost(25)
         })
     }
 
@@ -259,11 +256,11 @@ impl Question<'_> {
         let job = self.wanted.job.as_ref().ok()?;
         let set = JobKey { owner: self.wanted.key.owner.clone(), name: job.alloc.clone()? };
         self.cell.ledger.jobs.get(&set).filter(|set| set.count() <= index)?;
-        let command = format!("covey scale {} {}", short_name(&set, self.asker), job.count);
+        let action = Action::Scale { job: set.clone(), count: job.count };
         let after = self.after([Command::Scale { job: set, count: job.count, expect: Expect::Any }])?;
         let cost = if after.evicted.is_empty() { 5 } else { 100 };
         let all_run = after.rest.pending.ranges_of(self.wanted.uid()).next().is_none();
-        all_run.then(|| Fix::new(command, "then each task has an alloc", cost))
+        all_run.then(|| Fix::new(action, "then each task has an alloc").with_cost(cost))
     }
 
     /// Suggests reducing the count to the tasks that can run now, if the query is about the whole job.
@@ -280,6 +277,7 @@ impl Question<'_> {
         let after =
             self.after([Command::Scale { job: self.wanted.key.clone(), count, expect: Expect::Any }])?;
         let text = format!("then no task is pending: {count} of {} can run", job.count);
-        (waiting(&after.rest) == 0).then(|| Fix::new(format!("covey scale {} {count}", self.name), text, 90))
+        (waiting(&after.rest) == 0)
+            .then(|| Fix::new(Action::Scale { job: self.wanted.key.clone(), count }, text).with_cost(90))
     }
 }

@@ -2,6 +2,7 @@
 
 use ledger::{JobRecord, Ledger};
 use model::{
+    fix::{Action, JobVerb},
     ids::{JobKey, NodeId},
     job::{Job, Kind},
     obstacle::format_amount,
@@ -14,7 +15,7 @@ use super::{
     Fix,
     cuts::{exact_amount, unit},
     quota::{quota_of, raise_quota},
-    short_name, task_key,
+    task_key,
 };
 use crate::{
     intent::DesiredJob,
@@ -64,8 +65,8 @@ impl<'a> LimitKill<'a> {
     }
 
     /// Suggests about twice the limit. The fix has no command if the limit cannot be raised. Returns `None` if the
-    /// job already has a higher limit or can no longer be changed. Jobs of `asker` are named without their owner.
-    pub fn fix(&self, ledger: &Ledger, asker: &str) -> Option<Fix> {
+    /// job already has a higher limit or can no longer be changed.
+    pub fn fix(&self, ledger: &Ledger) -> Option<Fix> {
         // A scheduled run cannot be changed, but its job can.
         let key = self.job.base();
         let record = ledger.jobs.get(&key).filter(|record| record.summary.is_none())?;
@@ -74,30 +75,28 @@ impl<'a> LimitKill<'a> {
         let from = format_amount(MEMORY, raise.from);
         if raise.to <= raise.from {
             if let Some(set) = self.alloc_set(&job) {
-                return LimitKill { job: &set, ..*self }.fix(ledger, asker);
+                return LimitKill { job: &set, ..*self }.fix(ledger);
             }
             let text = format!(
                 "the limit of {from} is already all the memory of its node, so the task must use less or run on a larger node"
             );
-            return Some(Fix::new("", text, COST));
+            return Some(Fix::advice(text).with_cost(COST));
         }
         let to = exact_amount(MEMORY, raise.to);
-        let name = short_name(&key, asker);
-        let mut commands = Vec::new();
+        let mut actions = Vec::new();
         let mut texts = Vec::from([match self.limit_bytes {
             Some(_) => format!("each task may use {to} instead of {from}"),
             None => format!("each task may use {to}"),
         }]);
         if let Some(quota) = self.more_quota(ledger, record, &job, raise) {
-            commands.push(quota.command);
+            actions.extend(quota.actions);
             texts.push(quota.text);
         }
         let sets_limit = self.written_limit(&job).is_none_or(|limit| limit < raise.to);
         let recreates = sets_limit && record.is_ended();
         if sets_limit {
-            let again = if recreates { " --again" } else { "" };
-            commands.push(format!("covey set {name} {}={to}{again}", self.limit_key(record, &job)));
-        } else if commands.is_empty() {
+            actions.push(Action::set(&key, self.limit_key(record, &job), to, recreates));
+        } else if actions.is_empty() {
             return None;
         }
         if key != *self.job {
@@ -105,11 +104,11 @@ impl<'a> LimitKill<'a> {
         } else if recreates {
             texts.push("all tasks run again".into());
         } else if record.finished.contains_key(&self.index) {
-            commands.push(format!("covey restart {name}/{}", self.index));
+            actions.push(JobVerb::Restart.on_task(&key, self.index));
         } else if !sets_limit {
             texts.push("a task gets the new limit when it restarts".into());
         }
-        Some(Fix::new(commands.join(" && "), texts.join("; "), COST))
+        Some(Fix::steps(actions, texts.join("; ")).with_cost(COST))
     }
 
     /// Doubles the limit, as far as the task's node or alloc goes.
@@ -160,7 +159,7 @@ impl<'a> LimitKill<'a> {
 }
 
 /// Suggests a `min` for an automatic task that was killed on a full node, so that it is placed where it has room.
-pub(super) fn raise_request(wanted: &DesiredJob, copy: &Report, name: &str) -> Option<Fix> {
+pub(super) fn raise_request(wanted: &DesiredJob, copy: &Report) -> Option<Fix> {
     let range = copy.sizing.automatic.memory.filter(|_| copy.alloc.is_none())?;
     let needed = range.clamp(copy.sizing.recommended?.size.memory_bytes.next_multiple_of(unit(MEMORY)));
     let amount = exact_amount(MEMORY, Some(needed).filter(|needed| range.min < Some(*needed))?);
@@ -168,7 +167,7 @@ pub(super) fn raise_request(wanted: &DesiredJob, copy: &Report, name: &str) -> O
     let text = format!(
         "if the program does not leak, this sets {amount} aside for each task, on a node that has the room"
     );
-    Some(Fix::new(format!("covey set {name} {key}.min={amount}"), text, COST))
+    Some(Fix::new(Action::set(&wanted.key, format!("{key}.min"), amount, false), text).with_cost(COST))
 }
 
 /// Whether the last run ended at the memory limit that the report shows.

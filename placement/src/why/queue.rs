@@ -66,8 +66,7 @@ impl Question<'_> {
             copy.key.uid == key.uid && core::ptr::eq(job.template(copy.key.index), job.template(index))
         });
         let will_start = !rest.pending.contains_key(&key) || (follows_own && !job.gang && !job.keeps_data());
-        will_start.then(|| {
-            Fix::new("", "wait: it starts by itself when the batch tasks ahead of it have finished", 0)
-        })
+        will_start
+            .then(|| Fix::advice("wait: it starts by itself when the batch tasks ahead of it have finished"))
     }
 }

@@ -2,6 +2,7 @@
 
 use ledger::{Ledger, Quota};
 use model::{
+    fix::Action,
     job::{Job, quantity::format_bytes},
     obstacle::{format_amount, resource_name},
     resources::{DISK, MEMORY, Resources},
@@ -24,23 +25,24 @@ pub(super) fn raise_quota(ledger: &Ledger, owner: &str, job: &Job, needed: &Reso
     if quota.limits.0.iter().all(|(name, limit)| needed.get(name) <= *limit) {
         return None;
     }
-    let mut command = format!("covey user quota set {owner} {}", job.band);
+    let mut arguments = vec![job.band.to_string()];
     for (name, limit) in &quota.limits.0 {
         let amount = needed.get(name).checked_next_multiple_of(unit(name))?.max(*limit);
         let amount = match name.as_str() {
             MEMORY | DISK => format_bytes(amount),
             _ => format_amount(name, amount),
         };
-        command.push_str(&format!(" {}={amount}", resource_name(name)));
+        arguments.push(format!("{}={amount}", resource_name(name)));
     }
     if quota.forced {
-        command.push_str(" --force");
+        arguments.push("--force".to_owned());
     }
     let mut text = "an admin must raise the quota".to_string();
     if quota.until_ms.is_some() {
         text.push_str(", and add --until to keep its expiry date");
     }
-    Some(Fix::new(command, text, 5))
+    let words = ["user", "quota", "set", owner].into_iter().chain(arguments.iter().map(String::as_str));
+    Some(Fix::new(Action::covey(words), text).with_cost(5))
 }
 
 /// Suggests a quota with which every task of the job can request what is recommended for `copy`.

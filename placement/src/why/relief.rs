@@ -4,6 +4,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use model::{
+    fix::JobVerb,
     ids::NodeId,
     job::{Band, container::Source},
     obstacle::{format_amount, resource_name},
@@ -76,7 +77,8 @@ impl<'a> Outgrown<'a> {
                 let task = format!("{}/{}", short_name(&key.job, asker), key.index);
                 let amount = format_amount(self.resource, relief(copies));
                 let text = format!("frees {amount} of {resource} on {from}; {task} restarts with its data");
-                return Fix::new(format!("covey volume move {task} {}", to.name), text, MOVE_COST);
+                let action = JobVerb::MoveVolumes.with_options(&key.job, key.index, &[&to.name]);
+                return Fix::new(action, text).with_cost(MOVE_COST);
             }
         }
         let lacking = format_amount(self.resource, self.excess);
@@ -84,7 +86,7 @@ impl<'a> Outgrown<'a> {
             "{from} lacks {lacking} of {resource}, and no other node can take a task with volumes from it: \
              add a node, or run less on {from}"
         );
-        Fix::new("", text, ADVICE_COST)
+        Fix::advice(text).with_cost(ADVICE_COST)
     }
 
     /// Whether the copy has no data that keeps it here, and another node has room for all that it wants.

@@ -3,6 +3,7 @@
 
 use ledger::Command;
 use model::{
+    fix::{Action, JobVerb, NodeVerb},
     ids::{JobKey, NodeId},
     job::{Band, Job},
     util::text::counted,
@@ -56,23 +57,22 @@ pub(super) fn band_of(priority: u32) -> Band {
 }
 
 impl Question<'_> {
-    /// Converts remedies to ledger commands, each with the command line that a user would type.
-    pub(super) fn commands(&self, job: &Job, remedies: &[Remedy]) -> Vec<(Command, String)> {
+    /// Converts remedies to ledger commands, each with the action that a user would take.
+    pub(super) fn commands(&self, job: &Job, remedies: &[Remedy]) -> Vec<(Command, Action)> {
         let mut commands = Vec::new();
         let mut values: Vec<(String, Value)> = Vec::new();
         for (at, remedy) in remedies.iter().enumerate() {
             match remedy {
                 Remedy::Undrain(node) => {
                     let command = Command::drain(*node, false);
-                    commands.push((command, format!("covey node undrain {}", self.node_name(*node))));
+                    commands.push((command, NodeVerb::Undrain.on(self.node_name(*node))));
                 }
                 Remedy::Label(node, _) if labels(job, &remedies[..at], *node).is_empty() => {
                     let labels = labels(job, remedies, *node);
-                    let pairs: Vec<String> =
-                        labels.iter().map(|(label, value)| format!("{label}={value}")).collect();
-                    let line = format!("covey node label {} {}", self.node_name(*node), pairs.join(" "));
+                    let name = self.node_name(*node).to_owned();
+                    let action = Action::Label { node: name, labels: labels.iter().cloned().collect() };
                     let labels = labels.into_iter().map(|(label, value)| (label, Some(value))).collect();
-                    commands.push((Command::Label { node: *node, labels }, line));
+                    commands.push((Command::Label { node: *node, labels }, action));
                 }
                 Remedy::Drop(_) if !remedies[..at].iter().any(|other| other.is_like(remedy)) => {
                     let kept = (0..job.require.len()).filter(|at| !remedies.contains(&Remedy::Drop(*at)));
@@ -95,8 +95,8 @@ impl Question<'_> {
                     values.push(("priority".into(), json!(new)));
                 }
                 Remedy::Stop(other, _) => {
-                    let line = format!("covey stop {}", super::short_name(other, self.asker));
-                    commands.push((Command::Stop { job: other.clone(), index: None }, line));
+                    commands
+                        .push((Command::Stop { job: other.clone(), index: None }, JobVerb::Stop.on(other)));
                 }
             }
         }
@@ -125,12 +125,13 @@ impl Question<'_> {
         if evicted > 0 {
             texts.push(format!("evicts {}", counted(evicted, "task")));
         }
-        let (commands, lines): (Vec<Command>, Vec<String>) = self.commands(job, remedies).into_iter().unzip();
+        let (commands, actions): (Vec<Command>, Vec<Action>) =
+            self.commands(job, remedies).into_iter().unzip();
         if !commands.iter().all(|command| self.is_allowed(command)) {
             texts.push("you lack the right, but an admin can do it".into());
         }
         let cost = remedies.iter().map(|remedy| remedy.cost(job)).sum();
-        Fix { command: lines.join(" && "), text: texts.join("; "), cost }
+        Fix::steps(actions, texts.join("; ")).with_cost(cost)
     }
 
     fn node_name(&self, id: NodeId) -> &str {

@@ -643,7 +643,7 @@ fn entries_about_following() {
         FollowStep::Report(Report::Unreachable { text: "no".into() }),
         tried(Attempt::Running),
         tried(Attempt::Released { kept_changes: vec!["web: count".into()] }),
-        tried(Attempt::Failed { text: "no".into() }),
+        tried(Attempt::Failed { text: "no".into(), missing_variables: Vec::new() }),
         FollowStep::End,
     ];
     frozen("follow_entries", &steps.map(|step| Command::Follow { stack: stack_key(), step }));

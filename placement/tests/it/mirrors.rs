@@ -121,6 +121,7 @@ impl Cell {
             used_percent: None,
             resync_percent: None,
             problem: None,
+            is_too_small: false,
             awaited_image: None,
             reached: None,
             acknowledged: Default::default(),

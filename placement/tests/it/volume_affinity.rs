@@ -149,11 +149,7 @@ fn it_waits_for_a_node_that_is_gone_and_names_the_ways_out() {
     let fixes: Vec<&str> = why.fixes.iter().map(|fix| fix.command.as_str()).collect();
     assert_eq!(
         fixes,
-        [
-            "covey report events --about n2",
-            "covey volume restore me/db/0",
-            "covey volume start-empty me/db/0"
-        ]
+        ["covey report events --about n2", "covey volume restore db/0", "covey volume start-empty db/0"]
     );
     assert!(why.fixes[1].text.contains("never restore one member of a cluster"));
 }

@@ -15,7 +15,7 @@ const SET_HINT: &str = "an admin sets one: covey volume store URL --password-fil
 /// Returns the store as the ledger has it, or `not_found` if the cell has none.
 pub fn stored(cell: &Cell) -> Result<BackupStore, Refusal> {
     let store = cell.state().settings.backups.store.clone();
-    store.ok_or_else(|| Refusal::not_found("the cell has no store for backups", SET_HINT))
+    store.ok_or_else(|| Refusal::not_found("the cell has no store for backups", SET_HINT).of_key("store"))
 }
 
 /// Decrypts the store's settings. This node must hold the authority's key.

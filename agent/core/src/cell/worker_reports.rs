@@ -159,7 +159,9 @@ impl Belief {
             *text = truncate(std::mem::take(text), MAX_TEXT_BYTES);
         }
         info.findings.truncate(MAX_FINDINGS);
-        for Problem { cause, hint, owner, topic, .. } in &mut info.findings {
+        for Problem { cause, hint, owner, topic, fixes, .. } in &mut info.findings {
+            // An admin would paste these commands, or run them from the page.
+            fixes.clear();
             for text in [cause, hint].into_iter().chain(owner).chain(topic) {
                 *text = truncate(std::mem::take(text), MAX_TEXT_BYTES);
             }

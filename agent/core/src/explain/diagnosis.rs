@@ -4,9 +4,10 @@ pub(super) mod checks;
 mod corrections;
 
 use api::documents::why::{Diagnosis, FailureKind, FailureStage, Fix, Why};
-use ledger::{JobRecord, StuckTask, UpdateCause, UpdateState, VersionRecord, shell_word};
+use ledger::{JobRecord, StuckTask, UpdateCause, UpdateState, VersionRecord};
 use model::{
     change::Change,
+    fix::{Action, JobVerb},
     ids::{JobKey, Version},
     image::folder,
     job::Job,
@@ -15,7 +16,7 @@ use model::{
     sizing::Sizing,
     task::{
         Cause, State,
-        symptom::{PullFailure, Symptom, SymptomKind},
+        symptom::{CheckFailure, PullFailure, Symptom, SymptomKind},
     },
 };
 use placement::{forecast::Forecast, intent::DesiredJob, plan::is_current, why::LimitKill};
@@ -51,9 +52,7 @@ struct Case<'a> {
     cell: &'a Forecast,
     wanted: &'a DesiredJob,
     record: &'a JobRecord,
-    asker: &'a str,
-    /// The job's name in the asker's commands.
-    name: String,
+    key: &'a JobKey,
 }
 
 /// Returns one diagnosis for each way in which the tasks fail, or else for the version that was rolled back.
@@ -65,11 +64,18 @@ pub fn diagnose(
     whys: &[Why],
     asker: &str,
 ) -> Vec<Diagnosis> {
+    let for_asker = |found: Diagnosis| Diagnosis {
+        fixes: found.fixes.into_iter().map(|fix| fix.for_user(asker)).collect(),
+        ..found
+    };
+    find_causes(cell, job, rows, whys).into_iter().map(for_asker).collect()
+}
+
+fn find_causes(cell: &Forecast, job: &JobKey, rows: &[TaskRow], whys: &[Why]) -> Vec<Diagnosis> {
     let Some(wanted) = cell.intent.jobs.get(job).filter(|wanted| !wanted.record.stopped) else {
         return Vec::new();
     };
-    let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
-    let case = Case { cell, wanted, record: &wanted.record, asker, name };
+    let case = Case { cell, wanted, record: &wanted.record, key: job };
     if let Some(diagnosis) = rows.iter().zip(whys).find_map(|(row, why)| case.missing_secret(row, why)) {
         return vec![diagnosis];
     }
@@ -119,9 +125,7 @@ impl Case<'_> {
         let mut secrets =
             names.into_iter().filter(|name| reason.contains(*name)).map(|name| self.wanted.key.sibling(name));
         let secret = secrets.find(|secret| self.cell.ledger.secrets.get(secret).is_none())?;
-        let name = if secret.owner == self.asker { secret.name.clone() } else { secret.to_string() };
-        let command = format!("covey secret set {name} < FILE");
-        let text = "set the secret; the task then starts by itself".to_owned();
+        let text = "set the secret; the task then starts by itself";
         Some(Diagnosis {
             kind: FailureKind::MissingSecret.into(),
             cause: reason.clone(),
@@ -132,7 +136,7 @@ impl Case<'_> {
             stage: FailureStage::Current.into(),
             // An update ends by itself, at its deadline.
             persistent: self.record.open_update().is_none(),
-            fixes: vec![Fix { command, text, cost: CORRECTION_COST }],
+            fixes: vec![Fix::new(Action::SetSecret { secret }, text).with_cost(CORRECTION_COST)],
         })
     }
 
@@ -225,10 +229,9 @@ impl Case<'_> {
             && !job.overrides.contains_key(&evidence.index);
         fixes.extend(checks::longer_timeout(
             &evidence.symptom,
-            &evidence.cause,
             job.template(evidence.index),
             &failed.document.value(),
-            is_settable.then_some(self.name.as_str()),
+            is_settable.then_some(self.key),
         ));
         // If the failing version has worked too, the cause lies elsewhere, for example in its data.
         let rollback =
@@ -241,14 +244,12 @@ impl Case<'_> {
                 && evidence.stage != FailureStage::RolledBack
                 && self.record.run.is_none()
                 && !self.record.is_batch();
-            fixes.extend(pull_fixes(image, failure, can_set.then_some(self.name.as_str())));
+            fixes.extend(pull_fixes(image, failure, can_set.then_some(self.key)));
             fixes.retain(|fix| rollback.is_none() || fix.cost < ADVICE_COST);
         }
         fixes.extend(rollback);
-        let lacks_program = evidence.output.as_deref().is_some_and(checks::lacks_program);
-        if lacks_program {
-            let text = checks::ADD_PROGRAM.to_owned();
-            fixes.push(Fix { command: String::new(), text, cost: ADVICE_COST });
+        if evidence.symptom.check_failure() == Some(CheckFailure::NoProgram) {
+            fixes.push(Fix::advice(checks::ADD_PROGRAM).with_cost(ADVICE_COST));
         }
         if fixes.is_empty() || evidence.symptom == SymptomKind::OnlyLocalhost {
             fixes.push(self.advice(evidence, row, &job));
@@ -321,8 +322,7 @@ impl Case<'_> {
     fn more_memory(&self, row: &TaskRow, limit_bytes: Option<u64>) -> Option<Fix> {
         let info = row.node.and_then(|node| self.cell.view.nodes.get(&node)?.info.as_ref());
         let node_bytes = info.map(|info| info.capacity.get(MEMORY));
-        LimitKill { job: &row.job, index: row.key.index, limit_bytes, node_bytes }
-            .fix(&self.cell.ledger, self.asker)
+        LimitKill { job: &row.job, index: row.key.index, limit_bytes, node_bytes }.fix(&self.cell.ledger)
     }
 
     /// After a rollback, `covey set` changes the older version, so the command repeats the changes of `failed`.
@@ -331,17 +331,11 @@ impl Case<'_> {
         let base = if evidence.stage == FailureStage::RolledBack { failed } else { current.clone() };
         let is_check = matches!(evidence.symptom, SymptomKind::FailedCheck { .. });
         // A scheduled run cannot be changed.
-        let Some(arguments) = correction.arguments(&current, base).filter(|_| self.record.run.is_none())
-        else {
-            let text = format!("in the job's file, {}", correction.text);
-            return Fix { command: String::new(), text, cost: ADVICE_COST };
+        let Some(values) = correction.settings(&current, base).filter(|_| self.record.run.is_none()) else {
+            return Fix::advice(format!("in its file, {}", correction.text)).with_cost(ADVICE_COST);
         };
-        let again = if self.record.is_ended() { " --again" } else { "" };
-        Fix {
-            command: format!("covey set {} {arguments}{again}", self.name),
-            text: correction.text,
-            cost: if is_check { WEAKER_CHECK_COST } else { CORRECTION_COST },
-        }
+        let set = Action::Set { job: self.key.clone(), values, again: self.record.is_ended() };
+        Fix::new(set, correction.text).with_cost(if is_check { WEAKER_CHECK_COST } else { CORRECTION_COST })
     }
 
     fn rollback(&self, evidence: &Evidence) -> Option<Fix> {
@@ -353,32 +347,25 @@ impl Case<'_> {
         {
             let previous = stack.previous()?;
             let number = previous.number;
-            let name = if key.owner == self.asker { key.name.clone() } else { key.to_string() };
             // With a number, the command would also give databases their old images (PROTOCOL no-downgrade).
             let has_newer_data =
                 ledger.members(&key).any(|(job, _)| ledger.keeps_newer_image(job, stack, previous));
-            let target = if has_newer_data { name } else { format!("{name} {number}") };
-            return Some(Fix {
-                command: format!("covey rollback {target}"),
-                text: format!("return the stack to release {number}, which worked"),
-                cost: ROLLBACK_COST,
-            });
+            let action =
+                Action::RollBack { job: key, is_stack: true, to: (!has_newer_data).then_some(number) };
+            let text = format!("return the stack to release {number}, which worked");
+            return Some(Fix::new(action, text).with_cost(ROLLBACK_COST));
         }
         let number = working.version.number;
         // With its number, the command stays correct if the update is rolled back automatically in the meantime.
-        Some(Fix {
-            command: format!("covey rollback {} {number}", self.name),
-            text: format!("return to version {number}, which worked"),
-            cost: ROLLBACK_COST,
-        })
+        let action = Action::RollBack { job: self.key.clone(), is_stack: false, to: Some(number) };
+        Some(Fix::new(action, format!("return to version {number}, which worked")).with_cost(ROLLBACK_COST))
     }
 
     /// A batch task that has used up its retries does not start again by itself.
     fn run_again(&self, evidence: &Evidence) -> Option<Fix> {
-        (self.record.is_batch() && self.record.finished.contains_key(&evidence.index)).then(|| Fix {
-            command: format!("covey restart {} --failed", self.name),
-            text: "run the failed tasks again, once the cause is gone".to_owned(),
-            cost: ADVICE_COST,
+        (self.record.is_batch() && self.record.finished.contains_key(&evidence.index)).then(|| {
+            let text = "run the failed tasks again, once the cause is gone";
+            Fix::new(JobVerb::RestartFailed.on(self.key), text).with_cost(ADVICE_COST)
         })
     }
 
@@ -387,20 +374,19 @@ impl Case<'_> {
         // The row's exit belongs to the failing version only if that version is the task's current one.
         let has_finished =
             evidence.stage == FailureStage::Current && row.exit.as_ref().is_some_and(|exit| exit.success());
-        let name = &self.name;
-        let (command, text) = match evidence.symptom {
-            SymptomKind::OnlyLocalhost => (String::new(), "make the program listen on 0.0.0.0"),
+        let (action, text) = match evidence.symptom {
+            SymptomKind::OnlyLocalhost => (None, "make the program listen on 0.0.0.0"),
             _ if evidence.stage == FailureStage::RolledBack => (
-                format!("covey job history {name}"),
+                Some(JobVerb::History.on(self.key)),
                 "see what the failed version changed, and correct its file",
             ),
             SymptomKind::FailedPull { .. }
             | SymptomKind::MissingProgram { .. }
             | SymptomKind::OtherPort { .. } => {
-                (format!("covey show {name}"), "compare the job's command and ports with its image")
+                (Some(JobVerb::Show.on(self.key)), "compare the job's command and ports with its image")
             }
             SymptomKind::Crash if has_finished && !self.record.is_batch() => (
-                String::new(),
+                None,
                 "a service must keep running: if the program is meant to finish, run it with kind = \"batch\" \
                  (in a Compose file, restart: \"no\"); if it starts a daemon, make it stay in the foreground",
             ),
@@ -410,17 +396,17 @@ impl Case<'_> {
                     && evidence.output.is_none()
                     && corrections::checked_port(job.template(evidence.index), check).is_none() =>
             {
-                (format!("covey report events {name}"), "read the output of the failed check")
+                (Some(JobVerb::Events.on(self.key)), "read the output of the failed check")
             }
             SymptomKind::Crash | SymptomKind::OutOfMemory | SymptomKind::FailedCheck { .. } => {
-                (format!("covey logs {name}/{}", evidence.index), "read the whole log")
+                (Some(JobVerb::Logs.on_task(self.key, evidence.index)), "read the whole log")
             }
         };
         let mut text = text.to_owned();
         if matches!(evidence.symptom, SymptomKind::FailedCheck { has_no_path: false, .. }) {
-            text.push_str("; if the program is slow to start, give its check a longer `start`");
+            text.push_str("; if the program is slow to start, give its check a longer `start_period` (`start` in a job file)");
         }
-        Fix { command, text, cost: ADVICE_COST }
+        Fix::steps(Vec::from_iter(action), text).with_cost(ADVICE_COST)
     }
 }
 
@@ -437,37 +423,38 @@ fn memory_limit(job: &Job, index: u32) -> Option<u64> {
 
 // The commands that help when a node cannot get an image.
 
-/// Returns the fixes, best first. `job` is the job's name, if `covey set` can change this image.
-fn pull_fixes(image: &str, failure: &PullFailure, job: Option<&str>) -> Vec<Fix> {
-    let name = shell_word(image);
-    let advice = |command: String, text: &str| Fix { command, text: text.to_owned(), cost: ADVICE_COST };
+/// Returns the fixes, best first. `job` is set if `covey set` can change this image.
+fn pull_fixes(image: &str, failure: &PullFailure, job: Option<&JobKey>) -> Vec<Fix> {
+    let advice = |actions: Vec<Action>, text: &str| Fix::steps(actions, text).with_cost(ADVICE_COST);
     if folder::is_seed(image) {
-        return vec![advice(
-            "covey up".to_owned(),
-            "send the folder again, from the directory of the Compose file",
-        )];
+        let text = "send the folder again, from the directory of the Compose file";
+        return vec![advice(vec![Action::covey(["up"])], text)];
     }
     // A job is pinned to a digest, so other content under the same name helps only once the job is submitted again.
-    let resubmit_after = |command: String, text: &str| match job {
-        Some(job) => advice(format!("{command} && covey set {job} task.image={name}"), text),
-        None => advice(command, &format!("{text}, and then run the job's file again")),
+    let resubmit_after = |action: Action, text: &str| match job {
+        Some(job) => advice(vec![action, Action::set(job, "task.image", image, false)], text),
+        None => advice(vec![action], &format!("{text}, and then deploy its file again")),
     };
-    let pull = format!("covey image pull {name}");
-    let retry = advice(pull.clone(), "pull the image again; if it came from a file, use `covey image load`");
-    let load = resubmit_after(format!("covey image load FILE --name {name}"), "load the image from a file");
+    let pull = Action::covey(["image", "pull", image]);
+    let retry =
+        advice(vec![pull.clone()], "pull the image again; if it came from a file, use `covey image load`");
+    let load = resubmit_after(
+        Action::covey(["image", "load", "FILE", "--name", image]),
+        "load the image from a file",
+    );
     match failure {
         PullFailure::Unavailable => vec![retry, load],
         PullFailure::Deleted => {
-            let replace = job.map(|job| format!("covey set {job} task.image=IMAGE")).unwrap_or_default();
+            let replace = job.map(|job| Action::set(job, "task.image", Value::Null, false));
             vec![
-                advice(replace, "use an image that the registry still has"),
+                advice(Vec::from_iter(replace), "use an image that the registry still has"),
                 resubmit_after(pull, "if the tag was pushed again, pull its new content"),
                 load,
             ]
         }
         PullFailure::NeedsLogin { registry } => {
-            let command = format!("covey image login {} --user USER --password-stdin", shell_word(registry));
-            vec![Fix { command, text: "log in to the registry".to_owned(), cost: CORRECTION_COST }, load]
+            let login = Action::covey(["image", "login", registry, "--user", "USER", "--password-stdin"]);
+            vec![Fix::new(login, "log in to the registry").with_cost(CORRECTION_COST), load]
         }
         PullFailure::NoSource => vec![load],
         PullFailure::Other => vec![retry],
@@ -480,8 +467,10 @@ mod tests {
 
     #[test]
     fn each_failure_of_a_pull_has_its_own_command() {
-        let best =
-            |failure: PullFailure| pull_fixes("r.example/app:1", &failure, Some("web")).remove(0).command;
+        let web = JobKey { owner: "ann".into(), name: "web".into() };
+        let best = |failure: PullFailure| {
+            pull_fixes("r.example/app:1", &failure, Some(&web)).remove(0).for_user("ann").command
+        };
         assert_eq!(best(PullFailure::Unavailable), "covey image pull r.example/app:1");
         assert_eq!(best(PullFailure::Deleted), "covey set web task.image=IMAGE");
         assert_eq!(

@@ -26,6 +26,7 @@ use std::{
 };
 
 use ledger::{Ledger, Rotation};
+use model::fix::{Action, CellVerb, Fix};
 use model::{
     ids::{NodeId, Principal},
     obstacle::{format_amount, resource_name},
@@ -41,7 +42,6 @@ pub(crate) use model::util::text::list;
 
 pub(crate) use self::brake::brake;
 pub use self::domains::{failing_checkers, failing_domains, list_domains};
-pub use self::node::CANNOT_FORWARD_LOGS;
 pub(crate) use self::voters::without_placer;
 
 /// What the node that runs the checks knows about the cell.
@@ -259,28 +259,32 @@ pub(crate) fn unmet_promise(promised: &Resources, capacity: &Resources) -> Optio
         format!("{name}: the quotas of production promise {promised}, and the nodes that respond have {has}");
     let effect = "jobs within their quota may have to wait".into();
     let problem = Problem { effect, ..Problem::new(Severity::Waiting, ProblemKind::Promised, text) };
-    Some(problem.with_fix("covey user quota ls", "shows the quotas; lower them, or add nodes"))
+    Some(problem.with_fix(CellVerb::ListQuotas, "shows the quotas; lower them, or add nodes"))
 }
 
 // Findings that explain why an alert would not reach anyone.
 
 /// Reports receivers to which delivery is failing. `now_ms` is Unix time.
 fn failing_receivers(ledger: &Ledger, now_ms: u64) -> Vec<Problem> {
-    let failing = ledger.settings.alerts.receivers.iter().filter_map(|(name, receiver)| {
-        let failure = ledger.alerts.failures.get(&receiver.key(name))?;
-        let time = approximate_duration(now_ms.saturating_sub(failure.since_ms));
-        let text = format!("the receiver {name} has not accepted alerts for {time}: {}", failure.text);
-        let waiting = messages::receiver(ledger, name, receiver).waiting;
-        let means = format!(
-            "its notifications are not delivered, and covey keeps retrying; queued alerts: {waiting}"
-        );
-        let hint = format!(
-            "repair it, give it another URL with covey cell alert set, \
+    let failing =
+        ledger.settings.alerts.receivers.iter().filter_map(|(name, receiver)| {
+            let failure = ledger.alerts.failures.get(&receiver.key(name))?;
+            let time = approximate_duration(now_ms.saturating_sub(failure.since_ms));
+            let text = format!("the receiver {name} has not accepted alerts for {time}: {}", failure.text);
+            let waiting = messages::receiver(ledger, name, receiver).waiting;
+            let means = format!(
+                "its notifications are not delivered, and covey keeps retrying; queued alerts: {waiting}"
+            );
+            let hint = format!(
+                "repair it, give it another URL with covey cell alert set, \
              or remove it with its queued alerts: covey cell alert rm --receiver {name}"
-        );
-        let problem = at_risk(ProblemKind::Receiver, Vec::new(), text, &means, &hint);
-        Some(problem.with_fix("covey cell alert ls", "shows the receivers and their queued alerts"))
-    });
+            );
+            let problem = at_risk(ProblemKind::Receiver, Vec::new(), text, &means, &hint);
+            Some(problem.with_fix(
+                Action::covey(["cell", "alert", "ls"]),
+                "shows the receivers and their queued alerts",
+            ))
+        });
     failing.collect()
 }
 
@@ -476,6 +480,11 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Problem> {
             "tasks on that node may fail to resolve names, to reach other tasks, or to reach the outside";
         let hint = firewall.commands.join("; ");
         let problem = broken(ProblemKind::Firewall, vec![name.clone()], text, means, &hint);
+        let shell = |line: &String| Action::Shell { words: line.split(' ').map(String::from).collect() };
+        let text =
+            "as root on that node; lowers security: the firewall no longer filters tasks or covey's port";
+        let mut problem = problem.with_fix(CellVerb::Doctor, "checks the firewalls of all nodes");
+        problem.fixes.push(Fix::steps(firewall.commands.iter().map(shell).collect(), text));
         // Nodes with different firewalls need different commands.
         found.push(Problem { topic: Some(firewall.name.clone()), ..problem });
     }

@@ -212,7 +212,12 @@ pub fn task(row: &TaskRow) -> Task {
 
 /// The obstacles that prevent a task from running, and possible fixes.
 pub fn why(row: &TaskRow, why: &Why) -> why::Why {
-    let obstacles = why.obstacles.iter().map(|o| why::Obstacle { text: o.text(), nodes: o.nodes.clone() });
+    let obstacles = why.obstacles.iter().map(|o| why::Obstacle {
+        text: o.text(),
+        key: o.reason.key(),
+        place: None,
+        nodes: o.nodes.clone(),
+    });
     why::Why {
         job: row.job.name.clone(),
         owner: row.job.owner.clone(),

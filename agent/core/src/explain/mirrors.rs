@@ -92,6 +92,7 @@ pub fn status(mirror: &Mirror, intent: &Intent, view: &View) -> MirrorStatus {
         size_bytes: health.size_bytes,
         used_percent: health.used_percent,
         reason: health.reason,
+        cannot_grow: health.cannot_grow,
         moving_to: mirror.move_to.map(|node| node_name(view, node)),
         verified: mirror.verified.map(|last| crate::text::rfc3339(last.at_ms)),
         differing_bytes: health.differing_bytes,

@@ -17,7 +17,8 @@ use std::{
 use api::observe::summary::Condition;
 use ledger::JobRecord;
 use model::{
-    ids::{NodeId, Uid},
+    fix::{Action, CellVerb, JobVerb},
+    ids::{JobKey, NodeId, Uid},
     job::Band,
     obstacle::resource_name,
     problem::{Fix, Problem, ProblemKind, Severity},
@@ -69,8 +70,8 @@ impl Found {
         Found { problem: Problem { subject, ..problem }, ..Found::default() }
     }
 
-    fn fix(&mut self, command: impl Into<String>, text: impl Into<String>) {
-        self.problem.fixes.push(Fix { command: command.into(), text: text.into() });
+    fn fix(&mut self, action: impl Into<Action>, text: impl Into<String>) {
+        self.problem.fixes.push(Fix::new(action, text));
     }
 
     fn broken(mut self) -> Found {
@@ -100,9 +101,9 @@ impl Found {
     /// Prepares the problem for readers, leaving `last_line` unset.
     pub(crate) fn completed(mut self, view: &View) -> Found {
         if self.problem.fixes.is_empty() {
-            self.fix("covey cell doctor", self.problem.hint.clone());
+            self.fix(CellVerb::Doctor, self.problem.hint.clone());
         }
-        self.problem.fixes.dedup_by(|later, earlier| later.command == earlier.command);
+        self.problem.fixes.dedup_by(|later, earlier| later.actions == earlier.actions);
         let problem = Problem {
             kind: self.problem.kind.category(),
             nodes: names(view, &self.nodes).into_iter().take(MAX_NAMED_NODES).map(String::from).collect(),
@@ -160,7 +161,7 @@ pub(crate) fn not_running(jobs: &[Census<'_>], problems: &[Found]) -> Vec<Found>
             more => format!("{job}/{} and {more} more {several}", first.index),
         };
         let mut found = Found::new(Severity::Note, ProblemKind::Pending, "tasks".into(), cause);
-        found.fix(format!("covey why {job}"), "shows more");
+        found.fix(JobVerb::Why.on(job), "shows more");
         Some(found)
     };
     let starting =
@@ -174,7 +175,7 @@ fn cell_is_full(resource: &str, same: &mut [Found]) -> Option<Found> {
     same.sort_by_key(Found::rank);
     let first = same.first()?;
     let tasks = same.iter().map(|one| one.problem.tasks).sum();
-    let job = format!("{}/{}", first.problem.owner.as_ref()?, first.problem.subject);
+    let job = JobKey { owner: first.problem.owner.clone()?, name: first.problem.subject.clone() };
     let cause = format!(
         "{tasks} tasks of {} jobs wait, as no node that they can use has enough free {resource}",
         same.len()
@@ -184,8 +185,8 @@ fn cell_is_full(resource: &str, same: &mut [Found]) -> Option<Found> {
     all.problem.tasks = tasks;
     all.jobs = same.iter().flat_map(|one| &one.jobs).copied().collect();
     all.problem.since_ms = same.iter().filter_map(|one| one.problem.since_ms).min();
-    all.fix("covey report advise", "shows which jobs ask for more than they use");
-    all.fix(format!("covey why {job}"), "shows what would make the most important of them run");
+    all.fix(CellVerb::Advise, "shows which jobs ask for more than they use");
+    all.fix(JobVerb::Why.on(&job), "shows what would make the most important of them run");
     Some(all)
 }
 

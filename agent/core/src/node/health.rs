@@ -5,8 +5,8 @@ use model::{
     job::{Check, Probe, quantity::format_duration},
     resources::CPU,
     task::{
-        Cause, NOT_READY_PREFIX, State,
-        symptom::{Symptom, SymptomKind, public_http_failure},
+        Cause, State,
+        symptom::{CheckFailure, Symptom, SymptomKind},
     },
 };
 
@@ -190,7 +190,8 @@ impl NodeCore {
             }
             return;
         }
-        let kind = kind.unwrap_or(SymptomKind::FailedCheck { check, has_no_path: false });
+        let how = (outcome == CheckOutcome::TimedOut).then_some(CheckFailure::Timeout);
+        let kind = kind.unwrap_or(SymptomKind::FailedCheck { check, has_no_path: false, how });
         let timeout = (outcome == CheckOutcome::TimedOut).then(|| {
             format!("the command did not end within {} and was killed", format_duration(health.timeout_ms))
         });
@@ -217,7 +218,7 @@ impl NodeCore {
             1 => format!("1 {check} check failed"),
             count => format!("{count} {check} checks failed in a row"),
         };
-        let of_request = public_http_failure(text);
+        let of_request = kind.public_http_failure(&health.probe);
         let is_private = matches!(health.probe, Probe::Command { .. }) || of_request.is_some();
         let output = is_private.then_some(text);
         let text = format!("{failed}: {text}");
@@ -233,7 +234,7 @@ impl NodeCore {
         symptom.set_output(output);
         if check == Check::Ready {
             symptom.overdue = true;
-            self.set_failure(copy, &format!("{NOT_READY_PREFIX}{reason}"), Some(symptom));
+            self.set_failure(copy, &reason, Some(symptom));
             self.store_check_results(copy);
             return self.record_event(copy, "not_ready", text);
         }

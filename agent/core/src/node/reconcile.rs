@@ -3,7 +3,7 @@
 use model::{
     ids::TaskKey,
     job::{Kind, quantity::format_duration},
-    task::{Cause, STOPPING_PREFIX},
+    task::Cause,
 };
 
 use super::{
@@ -323,9 +323,7 @@ impl NodeCore {
         let reason = stopping.reason.clone();
         task.record.stopping = Some(Stopping { sigterm_ms: told_ms, ..stopping });
         if task.record.outcome.is_none() {
-            // The reason of a preemption is still shown when the task is pending again.
-            task.record.reason =
-                Some(if is_preempted { reason.clone() } else { format!("{STOPPING_PREFIX}{reason}") });
+            task.record.reason = Some(reason.clone());
         }
         // Store the stop, so that it survives a restart of the agent. `end_run` does that for a running container.
         let mark = matches!(&task.run, Some(r) if r.stage == Stage::Starting || told_ms.is_some());

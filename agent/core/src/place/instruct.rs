@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ledger::Command;
 use model::{
     ids::{Generation, NodeId, TaskKey, Version},
-    task::{STOPPING_PREFIX, State, TaskSpec},
+    task::{State, TaskSpec},
     time::Now,
 };
 use placement::{
@@ -192,7 +192,7 @@ impl Active {
             (NodeStatus::Gone, _) => format!("from {name}, which was gone"),
             _ if node.has_failed_disk() => format!("from {name}, whose disk has failed"),
             _ if node.draining => format!("from {name}, which is being drained"),
-            (_, Some(why)) => format!("from {name}: {}", why.trim_start_matches(STOPPING_PREFIX)),
+            (_, Some(why)) => format!("from {name}: {why}"),
             (_, None) => format!("from {name}"),
         };
         Some(TaskMove { from: name.clone(), text })

@@ -71,6 +71,7 @@ fn secondary() -> NodeModel {
         used_percent: None,
         resync_percent: None,
         problem: None,
+        is_too_small: false,
         awaited_image: None,
         reached: None,
         acknowledged: Default::default(),

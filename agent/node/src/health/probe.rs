@@ -11,6 +11,7 @@ use std::{
 
 use agent_core::event::PortsNeeded;
 use host::own_thread::in_own_thread;
+use model::task::symptom::CheckFailure;
 use model::{
     error::Refusal,
     job::{Health, Probe, expand::expand, stack::Published},
@@ -58,12 +59,17 @@ pub(crate) struct Attempt {
     pub(crate) timed_out: bool,
     /// Whether an HTTP check got the status 404.
     pub(crate) has_no_path: bool,
+    pub(crate) how: Option<CheckFailure>,
     pub(crate) text: String,
 }
 
 impl Attempt {
     fn new(ok: bool, text: String) -> Attempt {
-        Attempt { ok, timed_out: false, has_no_path: false, text }
+        Attempt { ok, timed_out: false, has_no_path: false, how: None, text }
+    }
+
+    fn failed(how: CheckFailure, text: String) -> Attempt {
+        Attempt { how: Some(how), ..Attempt::new(false, text) }
     }
 }
 
@@ -226,7 +232,10 @@ impl Command {
             Ok(Err(error)) => {
                 // The container may have just exited. That ends its checks, and is not a failure of this one.
                 sleep(Duration::from_secs(1)).await;
-                return Attempt::new(false, format!("`{shown}` was not run: {}", error.reason()));
+                return Attempt::failed(
+                    CheckFailure::NoProgram,
+                    format!("`{shown}` was not run: {}", error.reason()),
+                );
             }
             Err(why) => return Attempt::new(false, format!("`{shown}` was not run: {why}")),
         };
@@ -235,11 +244,18 @@ impl Command {
         match output.status {
             None => {
                 let text = format!("`{shown}` did not end within {timeout_ms} ms{output_suffix}");
-                Attempt { ok: false, timed_out: true, has_no_path: false, text }
+                Attempt { timed_out: true, ..Attempt::failed(CheckFailure::Timeout, text) }
             }
             Some(status) => match (status.code, status.signal) {
                 (Some(code), _) => {
-                    Attempt::new(code == 0, format!("`{shown}` exited with code {code}{output_suffix}"))
+                    // A shell exits with this code if it lacks a program, unless its script hides that with `|| exit 1`.
+                    let lacks_program =
+                        code == 127 || line.ends_with(": not found") || line.ends_with(": command not found");
+                    let text = format!("`{shown}` exited with code {code}{output_suffix}");
+                    Attempt {
+                        how: lacks_program.then_some(CheckFailure::NoProgram),
+                        ..Attempt::new(code == 0, text)
+                    }
                 }
                 (None, signal) => Attempt::new(
                     false,
@@ -345,7 +361,10 @@ async fn once(health: &Health, to: SocketAddr) -> Attempt {
             Attempt { has_no_path: status == 404, ..Attempt::new((200..400).contains(&status), text) }
         }
         Ok(Err(why)) => Attempt::new(false, format!("GET http://{to}{http} failed: {why}")),
-        Err(_) => Attempt::new(false, format!("GET http://{to}{http} did not answer within {ms} ms")),
+        Err(_) => Attempt::failed(
+            CheckFailure::Timeout,
+            format!("GET http://{to}{http} did not answer within {ms} ms"),
+        ),
     }
 }
 

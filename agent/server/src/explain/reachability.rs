@@ -170,7 +170,7 @@ fn not_listening(name: &str, task: &Template) -> Option<NameProblem> {
     Some(problem(
         text,
         format!(
-            "if the program uses another port, name it: ports = [\"{port}=NUMBER\"]; if it serves nothing, remove `ports`"
+            "if the program uses another port, name it: ports = [\"{port}=NUMBER\"], or in a Compose file `expose`; if it serves nothing, remove `ports`"
         ),
     ))
 }
@@ -190,7 +190,7 @@ fn service_problems(service: &Service, name: &str) -> Vec<NameProblem> {
         problems.push(problem(
             format!("no port of {name} has a number that others could use with its name"),
             format!(
-                "give it one in the job file: ports = [\"{port}=8080\"]; or use the addresses of `covey job endpoints {name}`"
+                "give it one in the job file: ports = [\"{port}=8080\"], or in a Compose file `expose`; or use the addresses of `covey job endpoints {name}`"
             ),
         ));
     }

@@ -55,7 +55,7 @@ pub(super) fn check_source(source: &Followed) -> Result<(), Refusal> {
 }
 
 /// Returns the part of a report that the ledger stores. Its texts come from the repository or from the git host.
-/// `variable_hint` replaces the usual advice for a missing variable, because nobody can change a follower's environment.
+/// `variable_hint` says how to set a missing variable.
 pub(super) fn for_ledger(report: &Report, variable_hint: &str) -> Result<Report, Refusal> {
     let clean = |text: &String| text.replace(|c: char| c.is_control() && c != '\n', " ");
     Ok(match report {
@@ -72,9 +72,13 @@ pub(super) fn for_ledger(report: &Report, variable_hint: &str) -> Result<Report,
                 Attempt::Released { kept_changes } => {
                     Attempt::Released { kept_changes: kept_changes.iter().map(clean).collect() }
                 }
-                Attempt::Failed { text } => {
-                    let text = clean(text).replace(compose::UNSET_HINT, variable_hint);
-                    Attempt::Failed { text: truncate(text, MAX_REPORT_TEXT - '…'.len_utf8()) }
+                Attempt::Failed { text, missing_variables } => {
+                    let hint = missing_variables
+                        .first()
+                        .map(|_| format!("\nhint: {variable_hint}"))
+                        .unwrap_or_default();
+                    let text = truncate(clean(text) + &hint, MAX_REPORT_TEXT - '…'.len_utf8());
+                    Attempt::Failed { text, missing_variables: missing_variables.iter().map(clean).collect() }
                 }
             };
             Report::Tried(Tried { commit: commit.clone(), outcome })

@@ -275,7 +275,9 @@ async fn pin_all(
 ) -> Result<BTreeMap<String, String>, Refusal> {
     let mut pinned = BTreeMap::new();
     for document in documents {
-        pinned.extend(store::pin(cx, images, &*document.job()?, owner, builds).await?);
+        let job = document.job()?;
+        pinned
+            .extend(store::pin(cx, images, &job, owner, builds).await.map_err(|why| why.of_job(&job.name))?);
     }
     Ok(pinned)
 }

@@ -14,6 +14,7 @@ use model::{error::Refusal, ids::JobKey, volume::VolumeKey};
 use super::{begin, describe};
 use crate::{
     request::{
+        authorization,
         change::{self, ChangeHandler},
         connection::{Decided, Out, Stopped},
         context::{Context, owner_of},
@@ -61,7 +62,9 @@ impl ChangeHandler for calls::BeginRestore {
         Ok(shown(cx, id)?)
     }
 
-    async fn receive(self, _: Context<'_>, _: &(), _: &mut Out) -> Result<Encoded<Self::Response>, Stopped> {
+    async fn receive(self, cx: Context<'_>, _: &(), _: &mut Out) -> Result<Encoded<Self::Response>, Stopped> {
+        let by = &cx.stamp.principal;
+        authorization::check_rights(&cx.ledger(), by, &cx.forwarded.request.call.action(by.owner()))?;
         Err(Refusal::invalid("only a node can begin a restore, after it has checked it").into())
     }
 }

@@ -288,6 +288,7 @@ fn node_of_running_task(about: &TaskName, Located { row, node, .. }: Located) ->
         code: ErrorCode::NotFound,
         message: format!("{} has no task {}", about.job, about.index),
         hint: Some(format!("`covey task ls {}` lists its tasks", about.job)),
+        cause: None,
     })?;
     let is_final = row.state.known().is_some_and(|state| state.is_final());
     match node {
@@ -313,7 +314,7 @@ fn not_running(about: &TaskName, task: &Task) -> Refusal {
     }
     let hint =
         format!("covey logs {job}/{index} shows its output, covey why {job}/{index} whether it will run");
-    Refusal { code: ErrorCode::NotFound, message, hint: Some(hint) }
+    Refusal { code: ErrorCode::NotFound, message, hint: Some(hint), cause: None }
 }
 
 /// Copies the stream between the client and the task's node, in both directions.
@@ -323,6 +324,7 @@ async fn relay(cx: &Context<'_>, node: NodeId, read: Incoming<'_>, out: &mut Out
         code: ErrorCode::Unreachable,
         message: format!("the task is on {name}, which cannot be reached: {why}"),
         hint: Some("covey cell doctor says which nodes reach each other".into()),
+        cause: None,
     };
     let passed =
         forward_to(cx.cell, node, &cx.forwarded).await.map_err(|error| unreachable(error.to_string()))?;

@@ -165,7 +165,7 @@ fn no_log(about: &Index<'_>, why: &str) -> Refusal {
     let task = format!("{}/{}", about.job.name, about.index);
     let message = format!("no log of {task}: the task {why}");
     let hint = format!("covey why {task} says whether it runs, covey logs --previous {task} what ran before");
-    Refusal { code: ErrorCode::NotFound, message, hint: Some(hint) }
+    Refusal { code: ErrorCode::NotFound, message, hint: Some(hint), cause: None }
 }
 
 /// The refusal for a task whose newest run has no log. `count` is the job's number of tasks.
@@ -195,7 +195,7 @@ fn nothing_before(about: &Index<'_>, but: &str) -> Refusal {
 
 fn broken(about: &Index<'_>, why: &str) -> Refusal {
     let message = format!("the log of {}/{} was interrupted: {why}", about.job.name, about.index);
-    Refusal { code: ErrorCode::NotFound, message, hint: Some("repeat the command".into()) }
+    Refusal { code: ErrorCode::NotFound, message, hint: Some("repeat the command".into()), cause: None }
 }
 
 /// Handles another node's query for the runs of a task.

@@ -119,7 +119,8 @@ async fn watch(
     loop {
         match context.ask(calls::ListOperations { owner: owner.clone(), id }).await {
             Ok(List { mut items, .. }) => {
-                let operation = items.pop().unwrap_or_default();
+                let operation =
+                    items.pop().ok_or_else(|| Refusal::failed("the cell does not know the operation"))?;
                 if operation.is_done()? || is_enough(&operation) {
                     return Ok(operation);
                 }
@@ -141,7 +142,7 @@ fn check_deletion(previews: &[PreviewItem], is_confirmed: bool) -> Result<(), Re
     }
     let names: Vec<&str> = previews.iter().map(|preview| preview.stack.as_str()).collect();
     let message = format!("this would delete these previews and their volumes: {}", names.join(", "));
-    Err(Refusal::conflict(message, "confirm it with `delete_previews`"))
+    Err(Refusal::conflict(message, "confirm it with `delete_previews`").of_key("delete_previews"))
 }
 
 fn random_seed() -> Result<[u8; 32], Refusal> {

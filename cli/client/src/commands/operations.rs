@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::{calls, documents::operations::OperationItem};
-use model::error::ErrorCode;
+use model::error::{ErrorCode, Refusal};
 
 use super::{
     stacks::wait::OUTAGE_TIMEOUT,
@@ -39,7 +39,12 @@ impl Begun {
         let mut last = OperationItem::default();
         let goal = async || -> Result<Step, Failure> {
             match session.read(calls::ListOperations { owner: owner.clone(), id }).await {
-                Ok(mut list) => last = list.items.pop().unwrap_or_default(),
+                Ok(mut list) => {
+                    last = list
+                        .items
+                        .pop()
+                        .ok_or_else(|| Refusal::failed(format!("the cell does not know {what}")))?
+                }
                 Err(Failure::Refused(why)) if why.code == ErrorCode::NoQuorum => {
                     return Ok(Step::RetryAfter(MAX_POLL_INTERVAL));
                 }

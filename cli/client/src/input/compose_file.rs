@@ -128,19 +128,7 @@ pub(crate) struct Converted {
 pub(crate) struct Places(Vec<Job>);
 
 impl Places {
-    /// Returns `FILE:LINE` of the key that `find_key` finds in one of the jobs.
-    pub(crate) fn line_of(&self, find_key: impl Fn(&Value) -> Option<Vec<String>>) -> Option<String> {
-        let place = self.0.iter().find_map(|job| Some(job.place_of(&find_key(&job.document)?)))?;
-        Some(format!("{}:{}", place.source.path.display(), place.line()))
-    }
-
-    /// Replaces a `covey set` in a note from the cell with a change of the file.
-    pub(crate) fn reword_note(&self, note: &mut String) {
-        self.0.iter().for_each(|job| *note = job.reword_commands(note));
-    }
-
-    /// Prefixes a refusal from the cell with a file and line, if it names one of the stack's ports, domains
-    /// or jobs.
+    /// Prefixes a refusal from the cell with a file and line, if it is about one of the stack's jobs.
     pub(crate) fn add_to(&self, failure: Failure) -> Failure {
         let Failure::Refused(refusal) = failure else { return failure };
         jobtext::words::reword_refusal(refusal, &self.0).into()
@@ -214,7 +202,11 @@ pub(crate) async fn read(
     if purpose == Purpose::Run {
         offered.check_size()?;
     }
-    converter.settle_changes(&offered, request, purpose)?;
+    let kept_changes = converter.settle_changes(&offered, request, purpose)?;
+    // Only a follower names a commit.
+    if request.options.commit.is_some() && !kept_changes.is_empty() {
+        session.out.print_json(&serde_json::json!({ "kept_changes": kept_changes }))?;
+    }
     let mut draft = converter.convert(&facts)?.stack;
     services::select(&mut draft, &request.options.selection);
     check(&draft, |key| key != "domain").map_err(Failure::Configuration)?;

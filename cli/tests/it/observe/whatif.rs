@@ -62,8 +62,8 @@ fn questions_have_no_effect_and_the_first_fix_works_without_the_file() {
     assert_eq!(node.task("low/0")["pid"], pid);
 
     assert_says(&node, "stop web", "stopping");
-    assert_says(&node, "set web count=1", "web has ended");
-    assert_says(&node, "set web count=1 --again", "created web");
+    assert_says(&node, "set web task.resources.gpu=2", "changed web, which stays stopped");
+    assert_eq!(node.json(&["show", "web", "--json"])["state"], "stopped");
 
     let file = file.replace(".toml", ".star");
     std::fs::write(&file, "job(name = 'idle', count = 0, task = dict(image = 'file:///bin/busybox'))\n")

@@ -107,7 +107,13 @@ impl Bounded for Report {
                     Attempt::Running => Ok(()),
                     Attempt::Released { kept_changes } => kept_changes
                         .check("kept_changes", Texts { count: MAX_FOLLOW_ITEMS, bytes: MAX_GIT_NAME }),
-                    Attempt::Failed { text } => text.check("text", MAX_REPORT_TEXT),
+                    Attempt::Failed { text, missing_variables } => {
+                        text.check("text", MAX_REPORT_TEXT)?;
+                        missing_variables.check(
+                            "missing_variables",
+                            Texts { count: MAX_FOLLOW_ITEMS, bytes: MAX_GIT_NAME },
+                        )
+                    }
                 }
             }
         }

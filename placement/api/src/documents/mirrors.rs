@@ -29,6 +29,9 @@ pub struct MirrorStatus {
     pub used_percent: Option<u8>,
     /// Why the mirror is degraded. In another state it is a lesser problem, such as a disk image that cannot grow.
     pub reason: Option<String>,
+    /// Whether `reason` keeps the volumes from getting the size that their job asks for.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_grow: bool,
     /// The target of a `covey volume move` that has not finished.
     pub moving_to: Option<String>,
     /// When the copies were last compared (RFC 3339).
@@ -48,11 +51,6 @@ impl MirrorStatus {
     /// Whether the task's writes are likely to fail already.
     pub fn is_full(&self) -> bool {
         self.used_percent.is_some_and(|used| used >= FULL_PERCENT)
-    }
-
-    /// Whether the reason says that the volumes do not get the size that their job asks for.
-    pub fn cannot_grow(&self) -> bool {
-        self.reason.as_ref().is_some_and(|it| it.contains("cannot grow") || it.contains("keeps its old size"))
     }
 
     /// Whether the copies are in sync and nothing needs attention.

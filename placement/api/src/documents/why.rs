@@ -154,6 +154,12 @@ pub struct Why {
 pub struct Obstacle {
     /// A description of the obstacle.
     pub text: String,
+    /// The dotted key of the job that asks for what is missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// Where a Compose file sets that key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub place: Option<String>,
     /// Names of the affected nodes. Empty if all nodes are affected.
     pub nodes: Vec<String>,
 }

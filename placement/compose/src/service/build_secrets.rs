@@ -36,8 +36,7 @@ pub(super) fn read(build: &Node, project: &mut Project<'_>) -> Result<BTreeMap<S
             let read = project.disk.read_secret(&file.at.resolve(file.text()?));
             read.map_err(|why| file.at.says(format!("cannot read the file of `{name}`: {why}")))?
         } else if let Some(variable) = definition.text_of("environment")? {
-            let unset =
-                || definition.at.says(format!("the variable {variable} is not set")).hint(crate::UNSET_HINT);
+            let unset = || definition.at.lacks(variable, "is not set");
             Some(project.variables.get(variable).ok_or_else(unset)?.clone().into_bytes())
         } else {
             let hint = "give it `file` or `environment`";

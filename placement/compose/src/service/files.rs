@@ -119,9 +119,7 @@ impl Service<'_> {
             definition.get("file").map(|file| file.text().map(|path| file.at.resolve(path))).transpose()?;
         let text = match (definition.text_of("content")?, definition.text_of("environment")?) {
             (None, Some(variable)) => {
-                let unset = || {
-                    definition.at.says(format!("the variable {variable} is not set")).hint(crate::UNSET_HINT)
-                };
+                let unset = || definition.at.lacks(variable, "is not set");
                 Some(project.variables.get(variable).ok_or_else(unset)?.clone())
             }
             (content, _) => content.map(str::to_owned),

@@ -1,5 +1,7 @@
 //! Messages about a converted job use the words of the Compose file.
 
+use serde_json::{Value, json};
+
 use super::{Facts, one, stack, with};
 
 const FILE: &str = "services:
@@ -13,30 +15,31 @@ const FILE: &str = "services:
     deploy: { resources: { limits: { memory: 8m } } }
 ";
 
-fn edits(job: &str, arguments: &str, table: Option<&str>) -> Vec<String> {
+fn edits(job: &str, values: Value, table: Option<&str>) -> Vec<String> {
     let stack = stack(&[("compose.yaml", FILE)]);
     let found = stack.jobs.iter().find(|it| it.name == job).unwrap();
-    let advice = found.advise(&format!("covey set ann/{job} {arguments}"), table).unwrap();
-    assert_eq!(advice.command, "covey up");
-    advice.edits
+    let edit = |(key, value): (&String, &Value)| {
+        found.describe_edit(key, value, value.as_str().unwrap_or_default().into(), table)
+    };
+    values.as_object().unwrap().iter().filter_map(edit).collect()
 }
 
 #[test]
 fn a_fix_names_the_service_the_key_and_the_line() {
     assert_eq!(
-        edits("shop-web", "task.args=x task.memory=16MiB --again", Some("task.memory")),
+        edits("shop-web", json!({"task.args": ["x"], "task.memory": "16MiB"}), Some("task.memory")),
         ["set `mem_limit: 16m` in the service `web` (compose.yaml:4)"]
     );
     assert_eq!(
-        edits("shop-db", "task.memory.max=1GiB", None),
+        edits("shop-db", json!({"task.memory.max": "1GiB"}), None),
         ["set `deploy.resources.limits.memory: 1g` in the service `db` (compose.yaml:9)"]
     );
     assert_eq!(
-        edits("shop-web", r#"'task.ports=["p80=80","p8080=8080:80"]'"#, None),
+        edits("shop-web", json!({"task.ports": ["p80=80","p8080=8080:80"]}), None),
         ["change the container's port from 8080 to 80 in `ports` of the service `web` (compose.yaml:6)"]
     );
     assert_eq!(
-        edits("shop-web", "task.disk=1GiB", None),
+        edits("shop-web", json!({"task.disk": "1GiB"}), None),
         ["set `x-covey: { task: { disk: 1GiB } }` in the service `web` (compose.yaml:2)"]
     );
 }
@@ -44,8 +47,8 @@ fn a_fix_names_the_service_the_key_and_the_line() {
 #[test]
 fn job_keys_in_a_message_become_compose_keys() {
     let stack = stack(&[("compose.yaml", &one("mem_limit: 8m"))]);
-    let reworded = stack.jobs[0].reword("raise `task.memory`, the count or `start`.");
-    assert_eq!(reworded, "raise `mem_limit`, the count or `start_period`.");
+    let reworded = stack.jobs[0].reword("raise `task.memory`, the count or `publish`.");
+    assert_eq!(reworded, "raise `mem_limit`, the count or `ports`.");
 }
 
 #[test]
@@ -56,24 +59,12 @@ fn a_misspelled_key_gets_a_suggestion() {
 }
 
 #[test]
-fn a_quoted_command_becomes_a_change_of_the_file() {
+fn an_obstacle_gets_the_place_of_its_key_only_if_the_file_sets_it() {
     let stack = stack(&[("compose.yaml", FILE)]);
     let web = stack.jobs.iter().find(|it| it.name == "shop-web").unwrap();
     assert_eq!(
-        web.reword("with `covey set ann/shop-web task.memory=16MiB`, it fits"),
-        "with `covey up` after you set `mem_limit: 16m` in the service `web` (compose.yaml:4), it fits"
+        web.locate_written("task.memory").unwrap(),
+        "`mem_limit` of the service `web` (compose.yaml:4)"
     );
-    let of_other_job = "with `covey set ann/other task.memory=16MiB`, it fits";
-    assert_eq!(web.reword(of_other_job), of_other_job);
-    assert_eq!(web.reword("use `publish` to publish it"), "use `ports` to publish it");
-}
-
-#[test]
-fn a_shortage_names_the_key_that_asks_for_the_resource() {
-    let stack = stack(&[("compose.yaml", FILE)]);
-    let web = stack.jobs.iter().find(|it| it.name == "shop-web").unwrap();
-    assert_eq!(
-        web.reword("memory: needs 8 MiB; cpu: needs 0.1 cores"),
-        "`mem_limit` of the service `web` (compose.yaml:4) needs 8 MiB; cpu: needs 0.1 cores"
-    );
+    assert_eq!(web.locate_written("task.cpu"), None);
 }

@@ -65,26 +65,28 @@ fn edited_jobs_keep_their_hidden_values_and_errors_count_the_lines_of_earlier_jo
 fn a_missing_right_and_a_taken_port_are_shown_at_their_lines() {
     let job_files = "name = 'db'\ntask.image = 'a'\n# --- next job ---\nname = 'shop-web'\n\
                      task = {image = 'a', ports = ['http'], privileges = {privileged = true}}\npublish = ['8080:80']\n";
-    let right = "`ann` lacks rights that the job shop-web needs: privileged";
-    let port = "job ann/shop-web cannot publish the port 8080: job bob/db has it";
+    let right = Refusal::denied("no", "")
+        .of_job("shop-web")
+        .with_cause(|cause| cause.rights = vec!["privileged".into()]);
+    let port = Refusal::conflict("no", "").of_job("shop-web").with_cause(|cause| cause.port = Some(8080));
     let jobs = read_text(job_files, BTreeMap::new()).unwrap();
-    let locate = |code: ErrorCode, message: &str| jobs.locate(Refusal::new(code, message.to_owned(), None));
-    assert_eq!(locate(ErrorCode::Denied, right).unwrap().line, Some(5));
-    assert_eq!(locate(ErrorCode::Conflict, port).unwrap().line, Some(6));
-    assert!(locate(ErrorCode::Timeout, "no response about shop-web").is_err());
+    assert_eq!(jobs.locate(right).unwrap().line, Some(5));
+    assert_eq!(jobs.locate(port).unwrap().line, Some(6));
+    assert!(jobs.locate(Refusal::new(ErrorCode::Timeout, "no response", None).of_job("shop-web")).is_err());
 }
 
 #[test]
 fn the_hints_for_a_compose_file_name_compose_keys() {
     for (keys, wanted) in [
-        ("x-covey: { domain: a.example.org }", "add the service's HTTP port, as in `expose: [8000]`"),
-        ("x-covey: { count: { min: 0, max: 1 } }", "name its port as in `expose: [80]`, or set `min: 1`"),
-        ("expose: [5432], volumes: [/data], x-covey: { count: { min: 0, max: 1 } }", "add a `healthcheck`"),
+        ("x-covey: { domain: a.example.org }", "`expose: [8000]`"),
+        ("x-covey: { count: { min: 0, max: 1 } }", "`expose: [80]`"),
+        ("expose: [5432], volumes: [/data], x-covey: { count: { min: 0, max: 1 } }", "a `healthcheck`"),
     ] {
         let mut variables = Variables::new();
         let files = [("compose.yaml".to_owned(), format!("services:\n  a: {{ image: i, {keys} }}\n"))].into();
         let source = Recorded::pasted("shop", files, &mut variables);
         let stack = source.convert(&variables, &Facts::default()).unwrap();
-        assert_eq!(invalid_jobs(&stack, |_| true)[0].hint.as_deref(), Some(wanted));
+        let hint = invalid_jobs(&stack, |_| true).remove(0).hint.unwrap();
+        assert!(hint.contains(&format!("(in a Compose file, {wanted})")), "{hint}");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use model::util::text::shell_word;
 use model::{
     ceilings::NodeCeilings,
     error::Refusal,
@@ -16,12 +17,7 @@ use super::{
     grants::{BAND, MAX_RIGHTS, covered, is_right, reaches_other_owners},
     principals::{MAX_TOKENS, NewToken},
 };
-use crate::{
-    Answer, Ledger, Role, TokenRecord,
-    context::Context,
-    level::LEVEL_2_1,
-    wording::{excerpt, shell_word},
-};
+use crate::{Answer, Ledger, Role, TokenRecord, context::Context, level::LEVEL_2_1, wording::excerpt};
 
 /// The length of a token's id, as `covey cell token ls` shows it.
 const ID_DIGITS: usize = 12;

@@ -107,7 +107,8 @@ impl Ledger {
         for &(key, document) in jobs {
             let missing = self.missing_claims(principal, &key.owner, document);
             if first.is_none() && !missing.is_empty() {
-                first = Some(self.lacks(principal, &format!("the job {}", key.name), &missing));
+                first =
+                    Some(self.lacks(principal, &format!("the job {}", key.name), &missing).of_job(&key.name));
             }
             all.extend(missing);
         }

@@ -140,7 +140,7 @@ impl Chooser<'_> {
         };
         let job = if let [name] = lowered { *name } else { "JOB" };
         Some(format!(
-            "{jobs} the band batch and can be evicted, because {reason}, then run `covey set {owner}/{job} band=production`"
+            "{jobs} the band batch and can be evicted, because {reason}, then run `covey set {owner}/{job} band=production` or set `band` in its file"
         ))
     }
 }

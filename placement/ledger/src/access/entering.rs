@@ -275,7 +275,10 @@ impl Ledger {
             principal.name(),
             volume.path
         );
-        Err(Refusal::denied(message, "add no_links = true to that volume"))
+        Err(Refusal::denied(
+            message,
+            "add no_links = true to that volume; for a Compose file, ask an admin to deploy it, or let a team own the stack",
+        ))
     }
 
     fn has_host_paths_of(&self, principal: &Principal, owner: &str) -> bool {

@@ -257,7 +257,8 @@ impl Ledger {
     pub fn authorize_job(&self, principal: &Principal, owner: &str, job: &Job) -> Result<(), Refusal> {
         self.check_stack_version(principal, owner, job)?;
         if let Some(listed) = &job.task.container.identity {
-            self.authorize_identity(principal, owner, &job.name, listed)?;
+            self.authorize_identity(principal, owner, &job.name, listed)
+                .map_err(|why| why.of_key("identity"))?;
         }
         self.authorize_band_and_privileges(principal, owner, job)
     }
@@ -291,7 +292,7 @@ impl Ledger {
                 "an admin can set a quota: {quota}; or grant it without limits: covey user grant {who} {rights}"
             );
         }
-        Err(Refusal::denied(message, &hint))
+        Err(Refusal::denied(message, &hint).with_cause(|cause| cause.rights = missing))
     }
 }
 

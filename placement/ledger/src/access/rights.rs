@@ -78,9 +78,10 @@ impl Ledger {
             else {
                 continue;
             };
-            self.authorize_job(principal, &key.owner, &job)?;
-            self.authorize_growth(principal, key, job.max_count())?;
-            self.check_borrowed_rights(principal, key, &job)?;
+            self.authorize_job(principal, &key.owner, &job)
+                .and_then(|()| self.authorize_growth(principal, key, job.max_count()))
+                .and_then(|()| self.check_borrowed_rights(principal, key, &job))
+                .map_err(|why| why.of_job(&key.name))?;
         }
         if role != Role::Admin {
             self.authorize_domains(&command.documents())?;

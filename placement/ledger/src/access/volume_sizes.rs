@@ -68,7 +68,7 @@ impl Ledger {
     /// because the volume's data might no longer fit.
     pub(crate) fn check_volume_sizes(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
         for &(job, document) in jobs {
-            self.check_disk_ceiling(job, document)?;
+            self.check_disk_ceiling(job, document).map_err(|why| why.of_job(&job.name))?;
             let Some(Ok(old)) = self.jobs.get(job).map(|record| record.job()) else { continue };
             if old.templates().all(|task| volume_sizes(task).is_empty()) {
                 continue;
@@ -93,7 +93,8 @@ impl Ledger {
                         .with_hint(
                             "keep its `size`, or copy the data into a smaller volume with another name; \
                          if the volume was never created, stop and remove the job, and then submit it again",
-                        ));
+                        )
+                        .of_job(&job.name));
                     }
                 }
             }

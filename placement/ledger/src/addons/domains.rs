@@ -285,7 +285,7 @@ impl Ledger {
                         "choose another name, or ask an admin to submit the job once: covey run FILE --owner {}",
                         key.owner
                     );
-                    return Err(Refusal::conflict(message, &hint));
+                    return Err(Refusal::conflict(message, &hint).of_route(key, &route));
                 }
             }
         }
@@ -308,20 +308,21 @@ impl Ledger {
             taken.extend(Route::all_in(&record.document).map(|route| (key.clone(), route, record.stopped)));
         }
         for (key, route) in new {
-            self.check_not_page(&route)?;
+            self.check_not_page(&route).map_err(|why| why.of_route(key, &route))?;
             for (other, theirs, is_stopped) in &taken {
                 if theirs.name == route.name && other.owner != key.owner {
                     let message = format_args!("the domain {} belongs to `{}`", route.name, other.owner);
                     let hint =
                         format!("it is free once no job of `{}` names it, as {other} does", other.owner);
-                    return Err(Refusal::conflict(message, &hint));
+                    return Err(Refusal::conflict(message, &hint).of_route(key, &route));
                 }
                 if theirs.is_same(&route) && !is_stopped {
                     let hint = format!("give one of them a path, or stop that job: covey stop {other}");
                     return Err(Refusal::conflict(
                         format_args!("{route} is already routed to the job {other}"),
                         &hint,
-                    ));
+                    )
+                    .of_route(key, &route));
                 }
             }
             let own = taken.iter().filter(|(other, ..)| other.owner == key.owner).count();
@@ -329,7 +330,8 @@ impl Ledger {
                 let message = format_args!(
                     "there is no room for {route}: an owner who is not an admin can have at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
                 );
-                return Err(Refusal::over_quota(message, "stopped jobs count too: covey rm JOB"));
+                return Err(Refusal::over_quota(message, "stopped jobs count too: covey rm JOB")
+                    .of_route(key, &route));
             }
             taken.push((key.clone(), route, false));
         }

@@ -166,10 +166,10 @@ impl Ledger {
             let again = new.again || self.has_releases() && document.stored().has_stack();
             match self.submit(at, job, document, images, expect, again) {
                 Ok(answer) => changed |= matches!(answer, Answer::Done { changed: true, .. }),
-                Err(refusal) if new.alone => return Err(refusal),
+                Err(refusal) if new.alone => return Err(refusal.of_job(&job.name)),
                 Err(refusal) => {
                     let message = format!("{}: {}", excerpt(&job.name), refusal.message);
-                    return Err(Refusal { message, ..refusal });
+                    return Err(Refusal { message, ..refusal }.of_job(&job.name));
                 }
             }
             if !new.alone
@@ -229,13 +229,17 @@ impl Ledger {
                         let message =
                             format_args!("job {job} would wait for itself: {key} must start after it");
                         return Err(Refusal::invalid(message)
-                            .with_hint("remove one of them from `after` or `sidecar_of`"));
+                            .with_hint("remove one of them from `after` or `sidecar_of`")
+                            .of_job(&job.name));
                     }
                     if from == start && !self.jobs.contains_key(other) {
                         let message =
                             format_args!("job {job} must start after {other}, which does not exist");
                         let hint = "submit both together: covey run FILE FILE";
-                        return Err(Refusal::invalid(message).with_hint(hint));
+                        return Err(Refusal::invalid(message)
+                            .with_hint(hint)
+                            .of_job(&job.name)
+                            .of_key("after"));
                     }
                     if !std::mem::replace(&mut seen[to], true) {
                         next.push(to);

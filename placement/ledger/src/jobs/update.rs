@@ -194,6 +194,7 @@ impl Ledger {
         seq: u32,
         step: &UpdateStep,
     ) -> Answer {
+        let level = self.level;
         let Some(key) = self.update_index().by_uid.get(&uid).cloned() else { return UNCHANGED };
         let is_in_stack = self.has_releases() && self.stack_of(&key).is_some();
         let kept =
@@ -255,6 +256,7 @@ impl Ledger {
                 }
             }
             UpdateStep::GoBack { reason, index } => {
+                let reason = &reason.at_level(level);
                 update.failed = *index;
                 let group = update.group;
                 let target = kept.unwrap_or(update.from);
@@ -264,6 +266,7 @@ impl Ledger {
                 self.fail_release(at, &key, failure, true);
             }
             UpdateStep::Halt { reason, index } => {
+                let reason = &reason.at_level(level);
                 update.failed = *index;
                 update.state = UpdateState::Halted;
                 update.set_reason(Some(reason));

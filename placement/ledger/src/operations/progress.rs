@@ -16,6 +16,7 @@ use crate::{
     Answer, Ledger,
     answer::{CHANGED, UNCHANGED},
     context::Context,
+    stacks::variables_secret,
 };
 
 /// What the placer has seen or done.
@@ -132,12 +133,18 @@ impl Ledger {
             volumes.retain(|it| it.names.is_empty() || !it.names.is_subset(kept));
         }
         let before = self.jobs.clone();
+        let stack = operation.stack_key();
+        let secrets = stack.as_ref().map(|stack| self.secrets_of_stack(stack)).unwrap_or_default();
         for job in operation.job_keys() {
             // Another removal, or that of its schedule, may have deleted the job.
             let _ = self.delete(&job);
             debug_assert!(!self.jobs.contains_key(&job), "a removal has stopped all its jobs by now");
         }
         self.follow_deleted_jobs(at, &before);
+        let variables = stack.as_ref().map(variables_secret);
+        let deleted =
+            secrets.iter().filter(|it| self.secrets.get(it).is_none() && variables.as_ref() != Some(it));
+        operation.notes.extend(deleted.map(|secret| format!("the secret {} is deleted", secret.name)));
     }
 
     /// Returns the recorded volumes of the jobs and of the stack.

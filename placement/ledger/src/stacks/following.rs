@@ -65,7 +65,7 @@ impl Following {
                 match outcome {
                     Attempt::Running => {}
                     Attempt::Released { .. } => self.failed = None,
-                    Attempt::Failed { text } => {
+                    Attempt::Failed { text, .. } => {
                         self.failed =
                             Some(FailedCommit { commit: commit.clone(), text: text.clone(), at_ms: now_ms });
                     }
@@ -129,8 +129,15 @@ impl Ledger {
                 self.begin_following(at, stack, new).inspect_err(|_| *self = before)
             }
             FollowStep::Report(report) => {
+                let mut report = report.clone();
+                if let Report::Tried(Tried { outcome: Attempt::Failed { missing_variables, .. }, .. }) =
+                    &mut report
+                    && !self.has_operations()
+                {
+                    missing_variables.clear();
+                }
                 let Some(following) = self.followed.get_mut(stack) else { return Ok(UNCHANGED) };
-                Arc::make_mut(following).record(report, at.ms);
+                Arc::make_mut(following).record(&report, at.ms);
                 Ok(CHANGED)
             }
             FollowStep::End => Ok(Answer::done(self.end_following(stack))),

@@ -277,8 +277,8 @@ impl Ledger {
         for &(key, document) in jobs.iter().filter(|(_, document)| has_copies(document)) {
             // The submission itself rejects an invalid document.
             let Ok(job) = Job::from_document(document) else { continue };
-            self.check_mirror_count(key, &job)?;
-            self.check_image_sizes(key, &job)?;
+            let checked = self.check_mirror_count(key, &job).and_then(|()| self.check_image_sizes(key, &job));
+            checked.map_err(|why| why.of_job(&key.name))?;
         }
         let concerned =
             jobs.iter().find(|(_, document)| has_copies(document) || pinned_holder(document).is_some());

@@ -244,7 +244,9 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
             format!("after `=` comes the name of a port with a number: ports = [\"{port}=8080\"]")
         }
         (None, Some(first)) => format!("name the one that speaks HTTP: \"{route}={first}\""),
-        (None, None) => "add ports = [\"http\"] below [task]".to_string(),
+        (None, None) => {
+            "add ports = [\"http\"] below [task] (in a Compose file, `expose: [8000]`)".to_string()
+        }
     };
     Err(item.hinted(format_args!("cannot route `{route}` to any port of the task"), hint))
 }

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Problem, ProblemKind, SeverityWord};
+use super::{Fix, Problem, ProblemKind, SeverityWord};
 use crate::ids::NodeId;
 
 #[serde_with::skip_serializing_none]
@@ -15,6 +15,8 @@ pub(crate) struct ReportedProblem {
     kind: ProblemKind,
     text: String,
     hint: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    fixes: Vec<Fix>,
     peer: Option<NodeId>,
     tenant: Option<String>,
     topic: Option<String>,
@@ -27,6 +29,7 @@ pub(crate) fn serialize<S: Serializer>(problems: &[Problem], serializer: S) -> R
         kind: problem.kind,
         text: problem.cause.clone(),
         hint: problem.hint.clone(),
+        fixes: problem.fixes.clone(),
         peer: problem.peer,
         tenant: problem.owner.clone(),
         topic: problem.topic.clone(),
@@ -35,7 +38,7 @@ pub(crate) fn serialize<S: Serializer>(problems: &[Problem], serializer: S) -> R
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Problem>, D::Error> {
-    let read = |ReportedProblem { severity, kind, text, hint, peer, tenant, topic, since_ms }| {
+    let read = |ReportedProblem { severity, kind, text, hint, fixes, peer, tenant, topic, since_ms }| {
         // covey 2.0.0 sends no topics, and unknown kinds all look alike. Such problems must not be merged by kind alone.
         let needs_topic = matches!(
             kind,
@@ -43,7 +46,7 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
         );
         let topic = topic.or_else(|| needs_topic.then(|| text.clone()));
         let problem = Problem::new(severity.into(), kind, text);
-        Problem { hint, peer, owner: tenant, topic, since_ms: Some(since_ms), ..problem }
+        Problem { hint, fixes, peer, owner: tenant, topic, since_ms: Some(since_ms), ..problem }
     };
     Ok(Vec::<ReportedProblem>::deserialize(deserializer)?.into_iter().map(read).collect())
 }

@@ -7,7 +7,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Cause, Exit};
-use crate::{job::Check, util::text::truncate};
+use crate::{
+    job::{Check, Probe},
+    util::text::truncate,
+};
 
 /// The maximum number of ports in [`SymptomKind::OtherPort`].
 pub const MAX_FOUND_PORTS: usize = 4;
@@ -43,6 +46,9 @@ pub enum SymptomKind {
     FailedCheck {
         check: Check,
         has_no_path: bool,
+        /// The ledger stores this only from the level of 2.2.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        how: Option<CheckFailure>,
     },
     OtherPort {
         found: Vec<u16>,
@@ -54,6 +60,15 @@ pub enum SymptomKind {
         image: String,
         failure: PullFailure,
     },
+}
+
+/// A way in which a check fails that has its own fix.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CheckFailure {
+    Timeout,
+    /// The image lacks the program of the check's command.
+    NoProgram,
 }
 
 /// Why a node cannot get an image.
@@ -123,21 +138,28 @@ impl SymptomKind {
         match exit.cause {
             Cause::Exited if exit.code.is_some() || exit.signal.is_some() => Some(SymptomKind::Crash),
             Cause::OomLimit => Some(SymptomKind::OutOfMemory),
-            Cause::Unhealthy => Some(SymptomKind::FailedCheck { check: Check::Live, has_no_path: false }),
+            Cause::Unhealthy => {
+                Some(SymptomKind::FailedCheck { check: Check::Live, has_no_path: false, how: None })
+            }
             _ => None,
         }
     }
-}
 
-/// Returns what all users may learn of a failed HTTP check, as the end of a sentence, or `None` if `text` describes
-/// something else. The URL may contain a key, and the response may contain anything.
-pub fn public_http_failure(text: &str) -> Option<&'static str> {
-    let is_timeout = text.contains(" did not answer within ");
-    text.starts_with("GET http://").then_some(if is_timeout {
-        ": the program did not answer within the timeout"
-    } else {
-        ""
-    })
+    /// How a check has failed, if that is known.
+    pub fn check_failure(&self) -> Option<CheckFailure> {
+        if let SymptomKind::FailedCheck { how, .. } = self { *how } else { None }
+    }
+
+    /// Returns what all users may learn of a failed HTTP check, as the end of a sentence, or `None` for any other symptom.
+    /// The URL may contain a key, and the response may contain anything.
+    pub fn public_http_failure(&self, probe: &Probe) -> Option<&'static str> {
+        let (SymptomKind::FailedCheck { how, .. }, Probe::Http { .. }) = (self, probe) else { return None };
+        Some(if *how == Some(CheckFailure::Timeout) {
+            ": the program did not answer within the timeout"
+        } else {
+            ""
+        })
+    }
 }
 
 #[cfg(test)]
@@ -151,7 +173,7 @@ mod tests {
         assert_eq!(after(Cause::OomLimit), Some(SymptomKind::OutOfMemory));
         assert_eq!(
             after(Cause::Unhealthy),
-            Some(SymptomKind::FailedCheck { check: Check::Live, has_no_path: false })
+            Some(SymptomKind::FailedCheck { check: Check::Live, has_no_path: false, how: None })
         );
         for cause in [Cause::Stopped, Cause::OomHost, Cause::Reclaimed, Cause::Preempted, Cause::Shutdown] {
             assert_eq!(after(cause), None);
@@ -175,12 +197,13 @@ mod tests {
 
     #[test]
     fn the_url_of_a_failed_check_is_not_public() {
-        let public = |end: &str| public_http_failure(&format!("GET http://10.0.0.1:80/up?key=s3cret {end}"));
-        assert_eq!(public("answered 500"), Some(""));
+        let http = Probe::Http { http: "/up?key=s3cret".into(), port: "http".into(), host: None };
+        let failed = |how| SymptomKind::FailedCheck { check: Check::Ready, has_no_path: false, how };
+        assert_eq!(failed(None).public_http_failure(&http), Some(""));
         assert_eq!(
-            public("did not answer within 9 ms"),
+            failed(Some(CheckFailure::Timeout)).public_http_failure(&http),
             Some(": the program did not answer within the timeout")
         );
-        assert_eq!(public_http_failure("no connection to 10.0.0.1:80"), None);
+        assert_eq!(failed(None).public_http_failure(&Probe::Tcp { tcp: "http".into() }), None);
     }
 }

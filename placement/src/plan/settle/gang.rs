@@ -13,7 +13,7 @@ use model::{
     change::Change,
     job::{container::Network, quantity::format_duration},
     obstacle::{Infeasible, Obstacle},
-    task::{Exit, Report, STOPPING_PREFIX, State, gang::GangPhase},
+    task::{Exit, Report, State, gang::GangPhase},
     util::text::truncate,
 };
 
@@ -289,7 +289,7 @@ fn refusal(now: &JobProgress<'_>, index: u32) -> Option<GangEnd> {
 
 fn explanation(report: &Report) -> String {
     let reason = report.reason.as_deref().unwrap_or("it was stopped");
-    truncate(reason.trim_start_matches(STOPPING_PREFIX).into(), MAX_WHY_BYTES)
+    truncate(reason.into(), MAX_WHY_BYTES)
 }
 
 /// Plans what a member needs while its attempt goes on.

@@ -57,7 +57,7 @@ fn why_offers_an_out_of_sync_copy_as_a_way_out() {
     cell.change_pair(0, PairChange::MarkOutOfSync);
     cell.world.node(1).status = NodeStatus::Gone;
     let fixes = cell.world.why("me", "db", Some(0)).fixes;
-    assert!(fixes.iter().any(|fix| fix.command == "covey volume promote me/db/0"), "{fixes:?}");
+    assert!(fixes.iter().any(|fix| fix.command == "covey volume promote db/0"), "{fixes:?}");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_task_that_waits_on_a_reverted_primary_is_stopped_so_that_why_offers_the_cho
     assert_eq!(cell.plan().stops.len(), 1);
     cell.settle();
     let fixes = cell.world.why("me", "db", Some(0)).fixes;
-    assert!(fixes.iter().any(|fix| fix.command == "covey volume promote me/db/0"), "{fixes:?}");
+    assert!(fixes.iter().any(|fix| fix.command == "covey volume promote db/0"), "{fixes:?}");
 }
 
 #[test]

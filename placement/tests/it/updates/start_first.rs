@@ -3,7 +3,7 @@
 use ledger::{UpdateState, UpdateVerb};
 use model::{
     obstacle::Obstacle,
-    task::{NOT_READY_PREFIX, State, Successor},
+    task::{State, Successor},
 };
 use serde_json::json;
 
@@ -90,7 +90,7 @@ fn why_says_only_once_that_a_successor_is_not_ready() {
         restart_at: 0,
         state: State::Running,
         failures: 0,
-        reason: Some(format!("{NOT_READY_PREFIX}connection refused")),
+        reason: Some("connection refused".into()),
         exit: None,
         since_ms: 0,
         symptom: None,

@@ -190,7 +190,7 @@ pub(super) fn refusal(
                 )),
                 None => why.hint,
             };
-            Refusal { code: why.code, message, hint }
+            Refusal { code: why.code, message, hint, cause: None }
         }
     }
 }

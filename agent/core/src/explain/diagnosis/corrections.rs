@@ -1,7 +1,7 @@
-//! Changes of a job's definition that remove a symptom, as arguments of `covey set`.
+//! Changes of a job's definition that remove a symptom, as values for `covey set`.
 
-use ledger::shell_word;
 use model::{
+    fix::Setting,
     job::{Check, Job, Template},
     resources::MEMORY,
     task::symptom::SymptomKind,
@@ -29,7 +29,7 @@ pub(super) fn correct(symptom: &SymptomKind, task: &Template) -> Option<Correcti
             rename_program(task, program, similar)
         }
         SymptomKind::OtherPort { found, expected } => move_port(task, *expected, *found.first()?),
-        SymptomKind::FailedCheck { check, has_no_path: true } => check_port_only(task, *check),
+        SymptomKind::FailedCheck { check, has_no_path: true, .. } => check_port_only(task, *check),
         _ => None,
     }
 }
@@ -84,9 +84,9 @@ fn check_port_only(task: &Template, check: Check) -> Option<Correction> {
 }
 
 impl Correction {
-    /// Returns the arguments that turn the document `current` into the corrected document `failed`, quoted for a
-    /// shell. Returns `None` if `covey set` cannot make that change.
-    pub(super) fn arguments(&self, current: &Value, mut failed: Value) -> Option<String> {
+    /// Returns the values that turn the document `current` into the corrected document `failed`.
+    /// Returns `None` if `covey set` cannot make that change.
+    pub(super) fn settings(&self, current: &Value, mut failed: Value) -> Option<Vec<Setting>> {
         failed.get_mut("task")?.as_object_mut()?.insert(self.key.clone(), self.value.clone());
         Job::from_document(&failed).ok()?;
         let old = current["task"].as_object()?;
@@ -95,43 +95,23 @@ impl Correction {
         if old.keys().any(|key| !new.contains_key(key)) {
             return None;
         }
-        let mut arguments = Vec::new();
-        for (key, value) in new {
-            if *key != self.key && old.get(key) == Some(value) {
-                continue;
-            }
-            if HIDDEN_KEYS.contains(&key.as_str()) {
-                return None;
-            }
-            let plain = value.as_str().filter(|_| key == "memory" || key == "image");
-            let text = plain.map(str::to_owned).or_else(|| toml(value))?;
-            arguments.push(shell_word(&format!("task.{key}={text}")));
+        let changed = new.iter().filter(|(key, value)| **key == self.key || old.get(*key) != Some(value));
+        if changed.clone().any(is_hidden) {
+            return None;
         }
-        Some(arguments.join(" ")).filter(|text| text.len() <= MAX_ARGUMENTS_BYTES)
+        let settings: Vec<Setting> = changed
+            .map(|(key, value)| Setting { key: format!("task.{key}"), value: value.clone() })
+            .collect();
+        let bytes: usize = settings.iter().map(|setting| setting.key.len() + setting.text().len()).sum();
+        (bytes <= MAX_ARGUMENTS_BYTES).then_some(settings)
     }
 }
 
-/// Writes a value as inline TOML. Returns `None` if it contains a hidden key.
-fn toml(value: &Value) -> Option<String> {
-    match value {
-        Value::Array(items) => {
-            let items: Vec<String> = items.iter().map(toml).collect::<Option<_>>()?;
-            Some(format!("[{}]", items.join(",")))
-        }
-        Value::Object(table) => {
-            let mut pairs = Vec::new();
-            for (key, value) in table {
-                if HIDDEN_KEYS.contains(&key.as_str()) {
-                    return None;
-                }
-                let is_bare = key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-                let key = if is_bare { key.clone() } else { json!(key).to_string() };
-                pairs.push(format!("{key}={}", toml(value)?));
-            }
-            Some(format!("{{{}}}", pairs.join(",")))
-        }
-        _ => Some(value.to_string()),
-    }
+/// Whether an entry of a table is a hidden key, or contains one.
+fn is_hidden((key, value): (&String, &Value)) -> bool {
+    let items = value.as_array().into_iter().flatten();
+    let mut entries = items.chain([value]).filter_map(Value::as_object).flatten();
+    HIDDEN_KEYS.contains(&key.as_str()) || entries.any(is_hidden)
 }
 
 #[cfg(test)]
@@ -150,7 +130,10 @@ mod tests {
 
     fn arguments(symptom: &SymptomKind, failed: Value) -> Option<String> {
         let job = Job::from_document(&failed).unwrap();
-        correct(symptom, &job.task)?.arguments(&web(), failed)
+        let values = correct(symptom, &job.task)?.settings(&web(), failed)?;
+        let words =
+            values.iter().map(|it| model::util::text::shell_word(&format!("{}={}", it.key, it.text())));
+        Some(words.collect::<Vec<_>>().join(" "))
     }
 
     #[test]
@@ -158,7 +141,7 @@ mod tests {
         assert_eq!(arguments(&other_port(), web()).unwrap(), r#"'task.ports=["http=80:3000"]'"#);
         let missing = SymptomKind::MissingProgram { program: "htpd".into(), similar: Some("httpd".into()) };
         assert_eq!(arguments(&missing, web()).unwrap(), r#"'task.args=["httpd","it'\''s"]'"#);
-        let check = SymptomKind::FailedCheck { check: Check::Live, has_no_path: true };
+        let check = SymptomKind::FailedCheck { check: Check::Live, has_no_path: true, how: None };
         assert_eq!(arguments(&check, web()).unwrap(), r#"'task.health={tcp="http"}'"#);
     }
 

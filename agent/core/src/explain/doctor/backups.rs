@@ -1,6 +1,7 @@
 //! Findings about scheduled backups and snapshots that were missed.
 
 use ledger::Ledger;
+use model::fix::Action;
 use model::job::backup::LONG_PAUSE_HINT;
 use wire::{backups::MissedBackup, diagnosis::NodeDiagnosis};
 
@@ -22,8 +23,9 @@ pub(super) fn no_store(ledger: &Ledger) -> Option<Problem> {
     let scheduled: Vec<String> = cell.into_iter().chain(jobs.map(|(job, _)| job.to_string())).collect();
     let text = format!("backups of {} are scheduled, but the cell has no store", list(&scheduled));
     let hint = "covey volume store URL --password-file FILE";
-    (!scheduled.is_empty())
-        .then(|| at_risk(ProblemKind::BackupStore, Vec::new(), text, "no backup is made", hint))
+    let problem = at_risk(ProblemKind::BackupStore, Vec::new(), text, "no backup is made", hint);
+    let set = Action::covey(["volume", "store", "URL", "--password-file", "FILE"]);
+    (!scheduled.is_empty()).then(|| problem.with_fix(set, "sets where backups are stored"))
 }
 
 /// Reports each backup that needed too long a pause. The placer turns these findings into problems of the jobs.

@@ -1,6 +1,7 @@
 //! Findings about jobs whose tasks look well in their reports, but that only their nodes can see.
 
 use api::documents::mirrors::{ALMOST_FULL_PERCENT, FULL_PERCENT};
+use model::fix::{Action, JobVerb};
 use model::job::quantity::format_duration;
 use wire::diagnosis::{JobIssue, NodeDiagnosis};
 
@@ -24,7 +25,7 @@ fn finding(issue: &JobIssue, node: &str) -> Option<Problem> {
         JobIssue::VolumeUse { job, index, name, used_percent } => {
             let kind = ProblemKind::VolumeFull;
             let volume = format!("the volume {name} of {job}/{index}");
-            let hint = "raise the volume's `size` in the job's file and deploy it again, or delete files";
+            let hint = "raise the volume's `size` in its file and deploy it again, or delete files";
             let problem = if *used_percent >= FULL_PERCENT {
                 broken(kind, nodes, format!("{volume} is full"), "the task's writes fail", hint)
             } else {
@@ -37,19 +38,26 @@ fn finding(issue: &JobIssue, node: &str) -> Option<Problem> {
             let cause = format!("another program has deleted the network interface of {job}/{index}");
             let effect = "the task can neither accept nor open connections";
             let hint = format!("give it a new one with `covey restart {job}/{index}`");
-            (job, broken(ProblemKind::TaskNetwork, nodes, cause, effect, &hint))
+            let problem = broken(ProblemKind::TaskNetwork, nodes, cause, effect, &hint);
+            (job, problem.with_fix(JobVerb::Restart.on_task(job, *index), "give it a new one"))
         }
         JobIssue::Killed { job, grace_ms } => {
             let grace = format_duration(*grace_ms);
             let cause = format!("{job} did not end within its grace period of {grace}, and got SIGKILL");
             let effect =
                 "each stop and update may cut off its requests, or lose data that it has not written";
-            let longer = grace_ms.saturating_mul(2).clamp(MIN_SUGGESTED_GRACE_MS, MAX_GRACE_MS);
-            let hint = format!(
-                "give it more time with `covey set {job} task.grace={}`; if it ignores SIGTERM, set `task.stop_signal`",
-                format_duration(longer)
-            );
-            (job, note(ProblemKind::Killed, nodes, cause, effect, &hint))
+            let longer =
+                format_duration(grace_ms.saturating_mul(2).clamp(MIN_SUGGESTED_GRACE_MS, MAX_GRACE_MS));
+            let other = "if it ignores SIGTERM, set `task.stop_signal`";
+            let hint = format!("give it more time with `covey set {job} task.grace={longer}`; {other}");
+            let problem = note(ProblemKind::Killed, nodes, cause, effect, &hint);
+            (
+                job,
+                problem.with_fix(
+                    Action::set(job, "task.grace", longer, false),
+                    format!("give it more time; {other}"),
+                ),
+            )
         }
     };
     Some(Problem { topic: Some(job.to_string()), ..problem.of_job(job) })

@@ -57,7 +57,7 @@ pub(super) fn killed(facts: &CellFacts, found: &mut Vec<Problem>) {
                 limit_bytes: Some(lost.limit_bytes),
                 node_bytes: Some(lost.node_bytes),
             };
-            let fix = kill.fix(&facts.ledger, "").map(|fix| fix.sentence());
+            let fix = kill.fix(&facts.ledger).map(|fix| fix.sentence());
             (text, fix.unwrap_or_else(|| format!("`covey why {job}` shows what would help")))
         };
         let means =

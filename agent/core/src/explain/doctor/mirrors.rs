@@ -2,6 +2,10 @@
 
 use api::documents::mirrors::{MirrorState, TaskMirror};
 use model::job::quantity::format_bytes;
+use model::{
+    fix::{CellVerb, JobVerb},
+    ids::JobKey,
+};
 use wire::diagnosis::MirrorIssue;
 
 use super::{Problem, ProblemKind, Severity, note};
@@ -43,10 +47,11 @@ pub(crate) fn state(mirror: &TaskMirror) -> Option<Problem> {
     match status.state.known()? {
         MirrorState::Degraded if status.differing_bytes.is_some() => {
             problem.effect = "one of the disks has damaged its copy, and covey cannot tell which".into();
-            let verify = format!("covey volume verify {owner}/{job}/{index}");
-            let problem = problem.with_fix(&verify, "compares the copies again, and changes nothing");
+            let key = JobKey { owner: owner.clone(), name: job.clone() };
+            let verify = |options: &[&str]| JobVerb::VerifyVolumes.with_options(&key, *index, options);
+            let problem = problem.with_fix(verify(&[]), "compares the copies again, and changes nothing");
             return Some(problem.with_fix(
-                format!("{verify} --repair"),
+                verify(&["--repair"]),
                 "overwrites the secondary, which may be the intact copy; first check that the task's data is intact",
             ));
         }
@@ -70,7 +75,10 @@ pub(crate) fn state(mirror: &TaskMirror) -> Option<Problem> {
         }
         MirrorState::InSync => return None,
     }
-    Some(problem.with_fix("covey volume ls", "shows the copies; there is no failover until they are in sync"))
+    Some(
+        problem
+            .with_fix(CellVerb::ListVolumes, "shows the copies; there is no failover until they are in sync"),
+    )
 }
 
 /// Reports mirrored volumes that will soon be full.
@@ -78,7 +86,7 @@ pub(crate) fn almost_full(mirror: &TaskMirror) -> Option<Problem> {
     let status = &mirror.status;
     let used = status.used_percent.filter(|_| status.is_almost_full())?;
     // `size_bytes` is the size that the job asks for.
-    let (size, advice) = match status.cannot_grow() {
+    let (size, advice) = match status.cannot_grow {
         true => ("their old size".to_owned(), "remove what keeps them from growing"),
         false => (format_bytes(status.size_bytes), "raise their `size` in the job file"),
     };
@@ -86,7 +94,7 @@ pub(crate) fn almost_full(mirror: &TaskMirror) -> Option<Problem> {
         true => (Severity::Broken, format!("are full: they use {used} % of {size}")),
         false => (Severity::Waiting, format!("use {used} % of {size}")),
     };
-    let obstacle = status.reason.as_ref().filter(|_| status.cannot_grow());
+    let obstacle = status.reason.as_ref().filter(|_| status.cannot_grow);
     let state = state + &obstacle.map(|reason| format!("; {reason}")).unwrap_or_default();
     let problem = Problem {
         severity,
@@ -94,7 +102,7 @@ pub(crate) fn almost_full(mirror: &TaskMirror) -> Option<Problem> {
         effect: "the task's writes fail when the volumes are full".into(),
         ..about(mirror, ProblemKind::VolumeFull, &state)
     };
-    Some(problem.with_fix("covey volume ls", format!("shows the volumes; {advice}, or delete files")))
+    Some(problem.with_fix(CellVerb::ListVolumes, format!("shows the volumes; {advice}, or delete files")))
 }
 
 fn about(TaskMirror { owner, job, index, .. }: &TaskMirror, kind: ProblemKind, state: &str) -> Problem {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use model::fix::{Action, CellVerb, NodeVerb};
 use model::{obstacle::format_amount, resources::DISK};
 use wire::diagnosis::{NodeDiagnosis, SlowPart};
 
@@ -25,7 +26,10 @@ fn short_disk(node: &NodeDiagnosis, found: &mut Vec<Problem>) {
         let free = format_amount(DISK, disk.free_bytes);
         let text = format!("the disk of {name} has {free} left");
         let hint = "free space on the file system with its data directory: delete files of other programs; covey image prune; covey volume ls shows large volumes, and covey volume rm-files deletes files in them";
-        found.push(broken(ProblemKind::Disk, vec![name.clone()], text, means, hint));
+        let problem = broken(ProblemKind::Disk, vec![name.clone()], text, means, hint);
+        found.push(
+            problem.with_fix(CellVerb::PruneImages, "deletes unused images").with_fix(CellVerb::Doctor, hint),
+        );
     }
     if let Some(inodes) = disk.few_inodes.filter(|_| has_pressure) {
         let text = format!("the disk of {name} is running out of inodes: it can hold {inodes} more files");
@@ -91,7 +95,8 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
         let text = format!("on the host of {name} run {orphan}");
         let means = "no agent manages them, and the resources that they use count as free";
         let hint = format!("covey node prune {name}");
-        found.push(broken(ProblemKind::Orphans, vec![name.clone()], text, means, &hint));
+        let problem = broken(ProblemKind::Orphans, vec![name.clone()], text, means, &hint);
+        found.push(problem.with_fix(NodeVerb::Prune.on(name), "stops these containers"));
     }
     if node.disk_failed {
         let text = format!("the disk of {name} has failed, and accepts no writes");
@@ -149,7 +154,9 @@ pub(super) fn versions(facts: &CellFacts) -> Option<Problem> {
     let text = format!("versions differ: {}", each.join("; "));
     let means = "this is normal during an upgrade of the cell, node by node";
     let hint = "covey cell upgrade BINARY, or install the newer package on the other nodes";
-    (by.len() > 1).then(|| note(ProblemKind::Versions, Vec::new(), text, means, hint))
+    let problem = note(ProblemKind::Versions, Vec::new(), text, means, hint);
+    let problem = problem.with_fix(Action::covey(["cell", "upgrade", "BINARY"]), "upgrades all nodes");
+    (by.len() > 1).then(|| problem.with_fix(CellVerb::Doctor, hint))
 }
 
 /// The agents' own warnings. Nodes with the same warning share one finding.
@@ -194,9 +201,6 @@ fn remedy(warning: &str) -> &'static str {
     }
 }
 
-/// The subject of a node's warning while the receiver of logs does not accept them.
-pub const CANNOT_FORWARD_LOGS: &str = "cannot forward logs";
-
 /// Operations that a node has been retrying for a long time.
 fn stuck(node: &NodeDiagnosis) -> Option<Problem> {
     let stuck = node.warnings.iter().filter(|warned| warned.stuck);
@@ -207,11 +211,7 @@ fn stuck(node: &NodeDiagnosis) -> Option<Problem> {
     // Each attempt reorders the warnings, which must not count as a new finding.
     texts.sort_unstable();
     let text = format!("{} keeps retrying: {}", node.name, texts.join("; "));
-    let means = if texts.iter().all(|text| text.starts_with(CANNOT_FORWARD_LOGS)) {
-        "tasks are not affected; their logs are sent later, if the node still has them"
-    } else {
-        "whatever depends on that operation waits"
-    };
+    let means = "only what depends on that operation waits";
     let hint = "remove the cause; the agent then continues by itself";
     Some(broken(ProblemKind::Retrying, vec![node.name.clone()], text, means, hint))
 }

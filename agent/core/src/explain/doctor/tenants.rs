@@ -1,6 +1,7 @@
 //! The limits that tenants have reached. They are notes for `covey cell doctor`, because a cell that enforces a
 //! limit is healthy.
 
+use model::fix::{Action, Fix, NodeVerb};
 use wire::diagnosis::{NodeDiagnosis, ReachedLimit};
 
 use super::{Problem, ProblemKind, note};
@@ -21,16 +22,19 @@ pub(super) fn reached_limits(node: &NodeDiagnosis) -> impl Iterator<Item = Probl
 /// Returns a finding whose hint is a command.
 pub(super) fn reached_limit(reached: &ReachedLimit, node: &str) -> Problem {
     let owner = &reached.owner;
-    let command = match &reached.option {
+    let fix = match &reached.option {
         Some(option) => {
-            // A node of 2.0.0 writes `--node-disk SIZE`.
-            let argument = option.trim_start_matches('-').replace(' ', "=");
-            format!("covey user quota set {owner} {argument}")
+            Fix::new(Action::covey(["user", "quota", "set", owner, option]), "lets an admin raise the limit")
         }
-        None => format!("covey report events --about {node}"),
+        None => Fix::new(NodeVerb::Events.on(node), "shows more"),
     };
     let means = format!("the node holds {owner} to this limit, so that enough is left for other owners");
     let problem =
-        note(ProblemKind::TenantLimit, vec![node.to_owned()], describe(reached, node), &means, &command);
-    Problem { owner: Some(owner.clone()), topic: Some(reached.resource.to_string()), ..problem }
+        note(ProblemKind::TenantLimit, vec![node.to_owned()], describe(reached, node), &means, &fix.command);
+    Problem {
+        fixes: vec![fix],
+        owner: Some(owner.clone()),
+        topic: Some(reached.resource.to_string()),
+        ..problem
+    }
 }

@@ -499,12 +499,3 @@ fn an_operation_that_keeps_failing_is_a_problem_in_the_self_check() {
     let text = "n1 keeps retrying: cannot write: full";
     assert!(found.iter().any(|finding| finding.severity.is_problem() && finding.cause == text), "{found:?}");
 }
-
-#[test]
-fn a_receiver_of_logs_that_is_down_is_said_not_to_affect_tasks() {
-    let warning = NodeWarning { text: "cannot forward logs: refused".into(), at_ms: NOW, stuck: true };
-    let mut facts = well();
-    facts.examined.get_mut(&NodeId(1)).unwrap().warnings.push(warning);
-    let found = diagnose(&facts);
-    assert!(found.iter().any(|finding| finding.effect.starts_with("tasks are not affected")), "{found:?}");
-}

@@ -1,6 +1,7 @@
 //! Findings about upgrades of the agents.
 
 use ledger::UpgradeState;
+use model::fix::{Action, CellVerb};
 
 use super::{CellFacts, Problem, ProblemKind, note};
 
@@ -22,5 +23,7 @@ pub(super) fn failed(facts: &CellFacts) -> Option<Problem> {
     let text = format!("the upgrade to covey {} has failed: {why}", upgrade.release.version);
     let means = "nodes that were already upgraded run the new version, and the others run the old one";
     let hint = "read the agent's log on that node; then upgrade again, or cancel: covey cell upgrade --abort";
-    Some(note(ProblemKind::UpgradeFailed, Vec::new(), text, means, hint))
+    let problem = note(ProblemKind::UpgradeFailed, Vec::new(), text, means, hint);
+    let abort = Action::covey(["cell", "upgrade", "--abort"]);
+    Some(problem.with_fix(abort, "cancels the upgrade").with_fix(CellVerb::Doctor, hint))
 }

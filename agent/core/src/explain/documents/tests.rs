@@ -224,7 +224,15 @@ fn update_status() -> JobUpdate {
 
 fn reasons() -> Why {
     let obstacle = Obstacle::on(Infeasible::NoNode, "n1");
-    let fix = Fix { command: "covey scale web 2".into(), text: "one less".into(), cost: 20 };
+    let fix = Fix::new(
+        model::fix::Action::Scale {
+            job: model::ids::JobKey { owner: "ann".into(), name: "web".into() },
+            count: 2,
+        },
+        "one less",
+    )
+    .with_cost(20)
+    .for_user("ann");
     Why { obstacles: vec![obstacle], fixes: vec![fix], timed_out: false }
 }
 

@@ -5,6 +5,7 @@ use ledger::{
     stacks::{FailedCommit, Following, OUTPUT_HEADING, StackKey},
 };
 use model::{
+    fix::JobVerb,
     ids::JobKey,
     problem::{Problem, ProblemKind, Severity},
 };
@@ -20,8 +21,8 @@ pub(super) fn of_follower(ledger: &Ledger, job: &JobKey, now_ms: u64) -> Vec<Pro
     let failed = following.failed.as_ref().and_then(|failed| failed_commit(ledger, &stack, failed));
     let complete = |problem: Problem| {
         problem
-            .with_fix(format!("covey stack show {stack}"), "shows what went wrong")
-            .with_fix(format!("covey logs {job}"), "shows the follower's output")
+            .with_fix(JobVerb::ShowStack.on(&stack), "shows what went wrong")
+            .with_fix(JobVerb::Logs.on(job), "shows the follower's output")
             .of_job(job)
     };
     failed.into_iter().chain(unchecked(&stack, following, now_ms)).map(complete).collect()

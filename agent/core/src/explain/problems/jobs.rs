@@ -3,6 +3,7 @@
 use api::{documents::mirrors::MirrorState, observe::summary::Condition};
 use ledger::{Ledger, UpdateState};
 use model::{
+    fix::{Action, Fix, JobVerb, NodeVerb},
     ids::{JobKey, NodeId},
     job::Band,
     node::DETECTED_LABELS,
@@ -12,10 +13,10 @@ use model::{
         Severity::{Broken, Waiting},
     },
     resources::{CPU, DISK, MEMORY},
-    task::{Cause, Report, why_not_ready},
+    task::{Cause, Report, symptom::CheckFailure},
     time::Now,
     util::text::counted,
-    volume::UnavailableVolume,
+    volume::{UnavailableVolume, VolumeKey},
 };
 use placement::{
     timed::{BlockingRun, MAX_COUNTED_MISSES},
@@ -74,7 +75,7 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, ledger: &Ledger, now: Now
     }
     if let Err(why) = &census.wanted.job {
         let mut found = job.problem(ProblemKind::Pending, format!("its job file cannot be read: {why}"));
-        found.fix(format!("covey job history {}", job.key), "lists the versions that it can roll back to");
+        found.fix(JobVerb::History.on(job.key), "lists the versions that it can roll back to");
         return vec![found.broken()];
     }
     let is_left_to_stack =
@@ -217,7 +218,7 @@ impl<'a> Job<'a> {
 
     fn blocked(&self) -> Option<Found> {
         let mut found = self.problem(ProblemKind::Pending, self.census.blocked()?);
-        found.fix(format!("covey show {}", self.key), "shows the job, and why it has no tasks");
+        found.fix(JobVerb::Show.on(self.key), "shows the job, and why it has no tasks");
         Some(found.broken())
     }
 
@@ -226,7 +227,7 @@ impl<'a> Job<'a> {
         let mut found =
             self.problem(ProblemKind::BackupPause, format!("{}; {}", finding.cause, finding.hint));
         found.problem.since_ms = finding.since_ms;
-        found.fix(format!("covey volume backup {}", self.key), "tries again");
+        found.fix(JobVerb::BackUp.on(self.key), "tries again");
         Some(found)
     }
 
@@ -244,11 +245,11 @@ impl<'a> Job<'a> {
         if missed > 1 {
             found.problem.severity = Broken;
         }
-        found.fix(format!("covey logs {}", run.key), "shows what the run is doing");
-        found.fix(format!("covey stop {}", run.key), "ends the run, so that the schedule continues");
+        found.fix(JobVerb::Logs.on(&run.key), "shows what the run is doing");
+        found.fix(JobVerb::Stop.on(&run.key), "ends the run, so that the schedule continues");
         if self.census.wanted.job.as_ref().is_ok_and(|job| job.timing.deadline_ms.is_none()) {
             found.fix(
-                format!("covey set {} deadline=1h", self.key),
+                Action::set(self.key, "deadline", "1h", false),
                 "ends later runs that take longer than that",
             );
         }
@@ -291,19 +292,15 @@ impl<'a> Job<'a> {
         let of_copy = task.copy.and_then(|copy| copy.report.symptom.as_deref());
         let Some(symptom) = of_copy.or_else(|| task.failure?.symptom.as_deref()) else { return };
         found.check_output.clone_from(&symptom.output);
-        if symptom.output.as_deref().is_some_and(checks::lacks_program) {
+        if symptom.kind.check_failure() == Some(CheckFailure::NoProgram) {
             found.problem.cause += "; the check's program is missing";
-            found.fix(format!("covey why {}", self.key), format!("shows more; {}", checks::ADD_PROGRAM));
+            found.fix(JobVerb::Why.on(self.key), format!("shows more; {}", checks::ADD_PROGRAM));
         }
         let wanted = self.census.wanted;
         let Some(template) = wanted.template(task.index) else { return };
         let document = wanted.record.document.value();
-        let name = self.key.base().to_string();
-        if let Some(fix) =
-            checks::longer_timeout(&symptom.kind, &symptom.cause, template, &document, Some(&name))
-        {
-            found.fix(fix.command, fix.text);
-        }
+        let job = self.key.base();
+        found.problem.fixes.extend(checks::longer_timeout(&symptom.kind, template, &document, Some(&job)));
     }
 
     fn failed(&self) -> Option<Found> {
@@ -322,8 +319,8 @@ impl<'a> Job<'a> {
         }
         if let Some(why) = &record.failure {
             found.problem.cause += &format!(": {why}");
-            found.fix(format!("covey report events {}", self.key), "shows how far its tasks got");
-            found.fix(format!("covey restart {}", self.key), "starts the failed tasks again");
+            found.fix(JobVerb::Events.on(self.key), "shows how far its tasks got");
+            found.fix(JobVerb::Restart.on(self.key), "starts the failed tasks again");
             found.problem.since_ms = Some(record.changed_ms);
             return Some(found.broken());
         }
@@ -334,11 +331,11 @@ impl<'a> Job<'a> {
         // If the task is not recorded as finished, its node stopped it (for example, when a lease expired),
         // and the next placer restarts it anyway.
         if record.is_batch() && found.problem.tasks > 1 {
-            found.fix(format!("covey restart {} --failed", self.key), "starts the failed tasks again");
+            found.fix(JobVerb::RestartFailed.on(self.key), "starts the failed tasks again");
         } else if record.finished.contains_key(&task.index)
             || task.copy.is_some_and(|copy| has_crashed(copy.report))
         {
-            found.fix(format!("covey restart {}/{}", self.key, task.index), "starts the task again");
+            found.fix(JobVerb::Restart.on_task(self.key, task.index), "starts the task again");
         }
         Some(found.broken())
     }
@@ -383,15 +380,15 @@ impl<'a> Job<'a> {
 
     /// Adds the fixes for a task that has failed, and the run whose output is to be shown.
     fn explain_failure(&self, found: &mut Found, task: &Counted<'a>) {
-        let name = format!("{}/{}", self.key, task.index);
+        let on_task = |verb: JobVerb| verb.on_task(self.key, task.index);
         let Some((node, report)) = self.census.last_report(task).filter(|(_, report)| report.exit.is_some())
         else {
             // A new placer has no report of a task that has ended, but the task's node still has the log.
             let completion = self.census.wanted.record.finished.get(&task.index);
             if completion.is_some_and(|done| done.exit.code.or(done.exit.signal).is_some()) {
-                return found.fix(format!("covey logs {name}"), "shows the output of a failed run");
+                return found.fix(on_task(JobVerb::Logs), "shows the output of a failed run");
             }
-            return found.fix(format!("covey why {name}"), "shows what would make it run");
+            return found.fix(on_task(JobVerb::Why), "shows what would make it run");
         };
         self.suggest_more_memory(found, task);
         self.explain_check(found, task);
@@ -399,16 +396,14 @@ impl<'a> Job<'a> {
         if report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Disk) && report.request.get(DISK) > 0
         {
             let doubled = report.request.get(DISK).saturating_mul(2);
-            let command = self.set_limit(DISK, doubled);
             let record = &self.census.wanted.record;
-            if record.is_ended() && record.run.is_none() {
-                found.fix(format!("{command} --again"), "doubles the limit; all tasks run again");
-            } else {
-                found.fix(command, "doubles the limit");
-            }
+            let again = record.is_ended() && record.run.is_none();
+            let text = if again { "doubles the limit; all tasks run again" } else { "doubles the limit" };
+            found.fix(self.set_limit(DISK, doubled, again), text);
         }
-        let previous = if report.restarts > 1 && !report.state.is_final() { "--previous " } else { "" };
-        found.fix(format!("covey logs {previous}{name}"), "shows the output of a failed run");
+        let has_restarted = report.restarts > 1 && !report.state.is_final();
+        let logs = if has_restarted { JobVerb::PreviousLogs } else { JobVerb::Logs };
+        found.fix(on_task(logs), "shows the output of a failed run");
         let run = RunId { key: report.key, generation: report.generation, run: report.restarts };
         found.failed = Some(FailedRun { node, run });
     }
@@ -423,18 +418,16 @@ impl<'a> Job<'a> {
             Some(outgrown.fix(&self.key.owner, ""))
         };
         match self.census.more_memory(task).or_else(relief) {
-            Some(fix) if fix.command.is_empty() => found.problem.cause += &format!("; {}", fix.text),
-            Some(fix) => found.fix(fix.command, fix.text),
-            None => {}
+            Some(fix) if fix.actions.is_empty() => found.problem.cause += &format!("; {}", fix.text),
+            fix => found.problem.fixes.extend(fix),
         }
     }
 
     /// Returns the command that sets a limit. For a scheduled run, it changes the parent job, and so affects
     /// later runs.
-    fn set_limit(&self, resource: &str, amount: u64) -> String {
-        let name = resource_name(resource);
-        let amount = exact_amount(resource, amount);
-        format!("covey set {} task.{name}={amount}", self.key.base())
+    fn set_limit(&self, resource: &str, amount: u64, again: bool) -> Action {
+        let key = format!("task.{}", resource_name(resource));
+        Action::set(&self.key.base(), key, exact_amount(resource, amount), again)
     }
 
     fn unhealthy(&self) -> Option<Found> {
@@ -448,11 +441,11 @@ impl<'a> Job<'a> {
             copy.node.unready.get(&copy.report.key).map(|(_, mono_ms)| self.now.wall_at(*mono_ms));
         self.explain_check(&mut found, task);
         if copy.node.has_failed_disk() {
-            found.fix(format!("covey why {}", self.key), "shows how to get the task running again");
+            found.fix(JobVerb::Why.on(self.key), "shows how to get the task running again");
         } else if copy.report.healthy.is_none() {
-            found.fix(format!("covey why {}", self.key), "shows on which port it has to listen");
+            found.fix(JobVerb::Why.on(self.key), "shows on which port it has to listen");
         } else if found.problem.fixes.is_empty() {
-            found.fix(format!("covey report events {}", self.key), "shows the output of the failed check");
+            found.fix(JobVerb::Events.on(self.key), "shows the output of the failed check");
         }
         Some(found)
     }
@@ -477,9 +470,9 @@ impl<'a> Job<'a> {
         let (mut found, task) =
             self.select(ProblemKind::Unhealthy, verbs, |task| self.starting_ms(task) > USUAL_START_MS)?;
         let why = self.census.row(task, task.index).reason;
-        found.problem.cause.extend(why.map(|why| format!(": {}", why_not_ready(&why))));
+        found.problem.cause.extend(why.map(|why| format!(": {why}")));
         self.explain_check(&mut found, task);
-        found.fix(format!("covey why {}", self.key), "shows what it waits for");
+        found.fix(JobVerb::Why.on(self.key), "shows what it waits for");
         Some(found)
     }
 
@@ -492,7 +485,7 @@ impl<'a> Job<'a> {
         let (mut found, task) = self.select(ProblemKind::Restarting, verbs, |task| kills(task).is_some())?;
         found.problem.cause += &format!(": {}", kills(task)?.why());
         self.suggest_more_memory(&mut found, task);
-        found.fix(format!("covey why {}", self.key), "shows which tasks are affected");
+        found.fix(JobVerb::Why.on(self.key), "shows which tasks are affected");
         Some(found)
     }
 
@@ -518,12 +511,12 @@ impl<'a> Job<'a> {
             }
             _ => {}
         }
-        if let Some((command, text)) =
+        if let Some((action, text)) =
             self.remove_obstacle(main, task.index, found.problem.tasks).filter(|_| others == 0)
         {
-            found.fix(command, text);
+            found.fix(action, text);
         }
-        found.fix(format!("covey why {}", self.key), "searches for the cheapest changes that make it run");
+        found.fix(JobVerb::Why.on(self.key), "searches for the cheapest changes that make it run");
         Some(found)
     }
 
@@ -534,23 +527,21 @@ impl<'a> Job<'a> {
         obstacle: &Obstacle,
         first: u32,
         waiting: u32,
-    ) -> Option<(String, &'static str)> {
+    ) -> Option<(Action, &'static str)> {
         let record = &self.census.wanted.record;
         match &obstacle.reason {
-            Infeasible::Draining => Some((
-                format!("covey node undrain {}", obstacle.nodes.first()?),
-                "lets the node accept tasks again",
-            )),
+            Infeasible::Draining => {
+                Some((NodeVerb::Undrain.on(obstacle.nodes.first()?), "lets the node accept tasks again"))
+            }
             Infeasible::NoMatchingNode { constraint, label, .. } => {
-                let is_equality = constraint.strip_prefix(label.as_str())?.starts_with('=');
+                let value = constraint.strip_prefix(label.as_str())?.strip_prefix('=')?;
                 let mut nodes = self.view.nodes.values();
                 let node = nodes.find(|node| {
                     node.status == NodeStatus::Live && !node.draining && node.label(label).is_none()
                 })?;
-                // The value comes from a job file, and another user may paste the command into a shell.
-                let is_plain = constraint.chars().all(|c| c.is_ascii_alphanumeric() || "=._-/".contains(c));
-                (is_equality && is_plain && !DETECTED_LABELS.contains(&label.as_str())).then(|| {
-                    (format!("covey node label {} {constraint}", node.name), "if that is true of the node")
+                let labels = [(label.clone(), value.to_owned())].into();
+                (!DETECTED_LABELS.contains(&label.as_str())).then(|| {
+                    (Action::Label { node: node.name.clone(), labels }, "if that is true of the node")
                 })
             }
             Infeasible::InsufficientResource { .. }
@@ -559,7 +550,10 @@ impl<'a> Job<'a> {
                     && !record.is_batch()
                     && !record.is_system() =>
             {
-                Some((format!("covey scale {} {first}", self.key), "keeps only the tasks that have a node"))
+                Some((
+                    Action::Scale { job: self.key.clone(), count: first },
+                    "keeps only the tasks that have a node",
+                ))
             }
             Infeasible::InsufficientResource { resource, wanted, free, .. }
                 if record.run.is_none() && !record.is_system() =>
@@ -570,7 +564,7 @@ impl<'a> Job<'a> {
                 (is_written
                     && [CPU, MEMORY, DISK].contains(&resource.as_str())
                     && each > wanted / MAX_CUT_DIVISOR)
-                    .then(|| (self.set_limit(resource, each), "requests only what is free"))
+                    .then(|| (self.set_limit(resource, each, false), "requests only what is free"))
             }
             _ => None,
         }
@@ -609,16 +603,18 @@ impl Job<'_> {
         let mut found = self.problem(ProblemKind::VolumeDiverged, cause);
         found.problem.index = Some(from.index);
         let has_reader = intent.jobs.contains_key(&aside.job);
+        let stop = |key: &VolumeKey| JobVerb::Stop.with_options(&key.job, key.index, &["--wait"]);
         let steps = [
-            has_reader.then(|| format!("covey stop {aside} --wait")),
-            Some(format!("covey stop {from} --wait")),
-            intent.volumes.get(from).map(|_| format!("covey volume start-empty {from}")),
-            Some(format!("covey volume rename {aside} {from}")),
-            Some(format!("covey restart {from}")),
+            has_reader.then(|| stop(aside)),
+            Some(stop(from)),
+            intent.volumes.get(from).map(|_| JobVerb::StartEmpty.on_task(&from.job, from.index)),
+            Some(JobVerb::RenameVolumes.with_options(&aside.job, aside.index, &[&from.to_string()])),
+            Some(JobVerb::Restart.on_task(&from.job, from.index)),
         ];
-        let steps: Vec<String> = steps.into_iter().flatten().collect();
-        found.fix(steps.join(" && "), "continues with that copy, and sets the present data aside");
-        found.fix(format!("covey volume rm {aside}"), "deletes that copy, if you do not need its data");
+        let text = "continues with that copy, and sets the present data aside";
+        found.problem.fixes.push(Fix::steps(steps.into_iter().flatten().collect(), text));
+        let remove = JobVerb::RemoveVolumes.on_task(&aside.job, aside.index);
+        found.fix(remove, "deletes that copy, if you do not need its data");
         Some(found.broken())
     }
 
@@ -662,7 +658,7 @@ impl Job<'_> {
                 }
                 let is_late = self.now.wall_ms.saturating_sub(next.since_ms) > USUAL_START_MS;
                 if let Some(reason) = reason.filter(|_| is_late) {
-                    return Some(format!("a successor is not ready: {}", why_not_ready(reason)));
+                    return Some(format!("a successor is not ready: {reason}"));
                 }
             }
             let lasting = self.census.obstacles_to_replace(task).iter().find(|obstacle| {
@@ -675,9 +671,9 @@ impl Job<'_> {
             self.select(ProblemKind::UpdateWaits, ["waits", "wait"], |task| why(task).is_some())?;
         found.problem.cause += &format!(" for version {}: {}", to.number, why(task)?);
         found.problem.since_ms = Some(record.changed_ms);
-        found.fix(format!("covey why {}", self.key), "shows what would help");
+        found.fix(JobVerb::Why.on(self.key), "shows what would help");
         if is_open {
-            found.fix(format!("covey job abort {}", self.key), "aborts the update");
+            found.fix(JobVerb::Abort.on(self.key), "aborts the update");
         }
         Some(found)
     }
@@ -694,7 +690,7 @@ impl Job<'_> {
             port.port, wanted.record.version.number, port.target
         );
         let mut found = self.problem(ProblemKind::UpdateFailed, cause);
-        found.fix(format!("covey job history {}", self.key), "shows why; then run the corrected file");
+        found.fix(JobVerb::History.on(self.key), "shows why; then run the corrected file");
         Some(found.broken())
     }
 
@@ -706,8 +702,8 @@ impl Job<'_> {
         let mut found = self.problem(ProblemKind::UpdateFailed, release.headline(&stack.name));
         found.problem.since_ms = Some(release.ended_ms.unwrap_or(release.at_ms));
         found.problem.index = failure.index;
-        found.fix(format!("covey why {}", self.key), "shows the failure, and what became of the other jobs");
-        found.fix(format!("covey stack history {stack}"), "lists the releases");
+        found.fix(JobVerb::Why.on(self.key), "shows the failure, and what became of the other jobs");
+        found.fix(JobVerb::StackHistory.on(&stack), "lists the releases");
         Some(found)
     }
 
@@ -724,7 +720,7 @@ impl Job<'_> {
         let mut found = self.problem(ProblemKind::Following, cause);
         found.problem.private_to = Some(Box::new(self.key.clone()));
         found.problem.since_ms = Some(trouble.since_ms);
-        found.fix(format!("covey stack show {stack}"), "shows the last check; covey retries by itself");
+        found.fix(JobVerb::ShowStack.on(&stack), "shows the last check; covey retries by itself");
         Some(found)
     }
 
@@ -736,24 +732,20 @@ impl Job<'_> {
         let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_ROLLED_BACK_AGE_MS
             && !is_superseded(&self.census.wanted.record, update.to);
         let why = update.reason_text().unwrap_or_else(|| "it failed".into());
-        let (state, command, text) = match (update.state, update.failed) {
-            (UpdateState::Halted, _) => {
-                (format!("is halted: {why}"), format!("job resume {key}"), "tries again")
-            }
+        let (state, action, text) = match (update.state, update.failed) {
+            (UpdateState::Halted, _) => (format!("is halted: {why}"), JobVerb::Resume.on(key), "tries again"),
             (UpdateState::Back, Some(index)) if is_recent => {
                 let state = format!(
                     "was rolled back: {why}; the job has version {} again, and this is listed for an hour as a reminder",
                     self.census.wanted.record.version.number
                 );
-                (state, format!("logs --previous {key}/{index}"), "shows the output of the failed run")
+                (state, JobVerb::PreviousLogs.on_task(key, index), "shows the output of the failed run")
             }
-            (UpdateState::Paused, _) => {
-                ("is paused".into(), format!("job resume {key}"), "continues the update")
-            }
+            (UpdateState::Paused, _) => ("is paused".into(), JobVerb::Resume.on(key), "continues the update"),
             _ if needs_approval(self.census.wanted) => {
                 let all = self.census.wanted.record.last_count();
                 let state = format!("waits for approval after {} of {all} tasks", update.released.len());
-                (state, format!("job promote {key}"), "begins the next stage")
+                (state, JobVerb::Promote.on(key), "begins the next stage")
             }
             _ => return None,
         };
@@ -764,12 +756,9 @@ impl Job<'_> {
         found.problem.index = update.failed;
         found.problem.tasks = update.released.len() as u32;
         found.problem.severity = if update.state == UpdateState::Halted { Broken } else { Waiting };
-        found.fix(format!("covey {command}"), text);
+        found.fix(action, text);
         if update.state.is_open() {
-            found.fix(
-                format!("covey job abort {key}"),
-                format!("rolls back to version {}", update.from.number),
-            );
+            found.fix(JobVerb::Abort.on(key), format!("rolls back to version {}", update.from.number));
         }
         Some(found)
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::observe::summary::Condition;
 use model::{
+    fix::{Action, CellVerb, JobVerb, NodeVerb},
     ids::NodeId,
     obstacle::Infeasible,
     problem::{
@@ -130,10 +131,10 @@ impl Cell<'_> {
         let lacks_majority = problem.kind == ProblemKind::NoMajority;
         let subject = if lacks_majority { "voters" } else { "placer" };
         let mut found = Found::about(subject.into(), problem);
-        found.fix("covey cell doctor", "shows which voters to bring back, and why they do not answer");
+        found.fix(CellVerb::Doctor, "shows which voters to bring back, and why they do not answer");
         if lacks_majority {
-            found.fix("covey node reach ADDRESSES", "if the other nodes have new addresses");
-            found.fix("covey cell recover", "on a remaining voter, and only if the others never come back; it can lose the latest changes");
+            found.fix(Action::covey(["node", "reach", "ADDRESSES"]), "if the other nodes have new addresses");
+            found.fix(Action::covey(["cell", "recover"]), "on a remaining voter, and only if the others never come back; it can lose the latest changes");
         }
         // Only a placer can tell a task that waits from one that runs on a silent node.
         if let Some((job, _)) = self.add_silent(&mut found, silent) {
@@ -144,7 +145,7 @@ impl Cell<'_> {
                 all => format!("{key} and {}", counted(all - 1, "more job")),
             };
             found.problem.cause += &format!("; not running on any node that answers: {tasks} of {jobs}");
-            found.fix("covey task ls", "lists them as unknown: they wait, or run on a silent node");
+            found.fix(CellVerb::ListTasks, "lists them as unknown: they wait, or run on a silent node");
         }
         found
     }
@@ -165,7 +166,7 @@ impl Cell<'_> {
                 let why = main_obstacle(task).map(|why| format!(" ({key}/{}: {why})", task.index));
                 found.problem.cause += &format!("; {tasks} of {its} tasks {has} no other node");
                 found.problem.cause.extend(why);
-                found.fix(format!("covey why {key}"), "shows what would make the most important task run");
+                found.fix(JobVerb::Why.on(key), "shows what would make the most important task run");
             }
             None if is_planned => {
                 found.problem.severity = Waiting;
@@ -177,19 +178,17 @@ impl Cell<'_> {
             1 => {
                 let name = found.problem.subject.clone();
                 found.fix(
-                    format!("covey report events --about {name}"),
+                    NodeVerb::Events.on(&name),
                     "shows what happened; check its power, network and agent",
                 );
-                found.fix("covey node reach ADDRESS", "if it has a new address");
+                found.fix(Action::covey(["node", "reach", "ADDRESS"]), "if it has a new address");
                 found.fix(
-                    format!("covey node rm {name}"),
+                    NodeVerb::Remove.on(&name),
                     "only if it never comes back; this gives up its volumes",
                 );
             }
-            _ => found.fix(
-                "covey cell doctor",
-                "shows whether any node reaches them; check their power and network",
-            ),
+            _ => found
+                .fix(CellVerb::Doctor, "shows whether any node reaches them; check their power and network"),
         }
         found
     }
@@ -201,7 +200,7 @@ impl Cell<'_> {
         );
         let mut found = Found::new(Waiting, ProblemKind::NodesSuspect, subject, cause);
         self.add_silent(&mut found, nodes);
-        found.fix("covey cell doctor", "tests the connections between nodes");
+        found.fix(CellVerb::Doctor, "tests the connections between nodes");
         found
     }
 
@@ -231,18 +230,20 @@ impl Cell<'_> {
         found.jobs = stuck.iter().map(|(_, _, copy, _)| copy.key.uid).collect();
         let mut obstacles = blocked.get(&copy.key)?.iter();
         if obstacles.any(|obstacle| matches!(obstacle.reason, Infeasible::Volume { .. })) {
-            let command = format!("covey volume move {}/{} NODE", copy.job, copy.key.index);
-            found.fix(command, "moves the task with its data");
+            found.fix(
+                JobVerb::MoveVolumes.with_options(&copy.job, copy.key.index, &["NODE"]),
+                "moves the task with its data",
+            );
         }
         if matches!(why.reason, Infeasible::NoHandover(_)) {
-            found.fix("covey volume ls", "shows the state of both copies");
+            found.fix(CellVerb::ListVolumes, "shows the state of both copies");
         } else if node.drain_deadline_ms.is_none() {
             found.fix(
-                format!("covey node drain {} --deadline 10m", node.name),
+                Action::Drain { node: node.name.clone(), deadline_minutes: 10 },
                 "stops the tasks that have not moved by then",
             );
         }
-        found.fix(format!("covey node undrain {}", node.name), "ends the drain");
+        found.fix(NodeVerb::Undrain.on(&node.name), "ends the drain");
         Some(found)
     }
 
@@ -253,19 +254,17 @@ impl Cell<'_> {
         let counts: Vec<_> =
             counts.iter().filter(|(n, _)| *n > 0).map(|(n, noun)| counted(*n, noun)).collect();
         let jobs = waiting.jobs.iter().filter_map(|uid| intent.by_uid(*uid)).take(MAX_SEPARATE);
+        let first = &jobs.clone().next()?.key;
         let jobs: Vec<String> = jobs.map(|job| job.key.to_string()).collect();
         let more = waiting.jobs.len() - jobs.len();
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         let cause = format!("waiting for its end: {}, of {}{more}", counts.join(", "), jobs.join(", "));
         let mut found = Found::new(Waiting, ProblemKind::Freeze, "freeze".into(), cause);
-        found.fix("covey cell thaw", "ends the freeze");
+        found.fix(CellVerb::Thaw, "ends the freeze");
         found.problem.tasks = waiting.tasks as u32;
         found.jobs = waiting.jobs;
         found.problem.since_ms = intent.freeze.as_ref().map(|freeze| freeze.since_ms);
-        found.fix(
-            format!("covey why {}", jobs.first()?),
-            "shows what is waiting, and how to resume only that",
-        );
+        found.fix(JobVerb::Why.on(first), "shows what is waiting, and how to resume only that");
         Some(found)
     }
 }

@@ -1,7 +1,10 @@
 //! Lists the stops, removals and restores that have not ended. One that is stuck is a problem.
 
 use ledger::{Ledger, operations::Operation};
-use model::problem::{Problem, ProblemKind, Severity};
+use model::{
+    fix::JobVerb,
+    problem::{Problem, ProblemKind, Severity},
+};
 
 use super::Found;
 
@@ -25,7 +28,7 @@ fn describe(ledger: &Ledger, operation: &Operation) -> Found {
     let records: Vec<_> =
         operation.job_keys().filter_map(|job| Some((ledger.jobs.get(&job)?.uid, job))).collect();
     if let Some((_, job)) = records.first() {
-        problem = problem.with_fix(format!("covey why job:{job}"), "shows more");
+        problem = problem.with_fix(JobVerb::Why.on(job), "shows more");
     }
     Found {
         jobs: records.iter().map(|(uid, _)| *uid).collect(),

@@ -16,8 +16,7 @@ use api::{
 use ledger::{
     JobRecord, Ledger,
     stacks::{
-        Attempt, CopyState, FOLLOWER_SUFFIX, Following, OUTPUT_HEADING, StackKey, Tried, follower_of,
-        rehearsal_prefix,
+        Attempt, CopyState, FOLLOWER_SUFFIX, Following, StackKey, Tried, follower_of, rehearsal_prefix,
     },
 };
 use model::{
@@ -136,32 +135,9 @@ fn activity(core: &PlacerCore, ledger: &Ledger, key: &StackKey, may_read: MayRea
     }
 }
 
-/// Reads the names from the error that the follower has reported, which the crate `compose` has worded.
 fn missing_variables(following: &Following) -> Vec<String> {
-    let Some(Tried { outcome: Attempt::Failed { text }, .. }) = &following.tried else { return Vec::new() };
-    let cause = text.split_once(OUTPUT_HEADING).map_or(text.as_str(), |(cause, _)| cause);
-    let mut names = Vec::new();
-    for (name, rest) in cause.split("the variable ").skip(1).filter_map(|text| text.split_once(' ')) {
-        if rest.starts_with("is required") || rest.starts_with("is not set") {
-            names.push(name.to_owned());
-        }
-    }
-    names
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failed_commit_names_its_missing_variables() {
-        let cause = "compose.yaml:3: the variable KEY is required: see the variable list\nhint: set it";
-        let text = format!("{cause}{OUTPUT_HEADING}the variable OTHER is not set, so it is empty");
-        let with = |outcome| Following {
-            tried: Some(Tried { commit: "a".into(), outcome }),
-            ..Following::default()
-        };
-        assert_eq!(missing_variables(&with(Attempt::Failed { text })), ["KEY"]);
-        assert!(missing_variables(&with(Attempt::Running)).is_empty());
+    match &following.tried {
+        Some(Tried { outcome: Attempt::Failed { missing_variables, .. }, .. }) => missing_variables.clone(),
+        _ => Vec::new(),
     }
 }

@@ -34,7 +34,8 @@ pub fn check_routes(
             if let Some(name) = &route.basic_auth {
                 let key = SecretKey { owner: job.owner.clone(), name: name.clone() };
                 if checked.insert(key.clone()) {
-                    check_passwords(ledger, &route, &key, &open)?;
+                    check_passwords(ledger, &route, &key, &open)
+                        .map_err(|why| why.of_route(job, &route).of_key("basic_auth"))?;
                 }
             }
         }
@@ -83,7 +84,14 @@ pub fn check_conflicts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<()
     match loops.into_iter().find(|found| submitted.contains(found.route)) {
         Some(RedirectLoop { route, path }) => {
             let message = format!("{route} has a `redirect` that leads into a loop: {path}");
-            Err(Refusal::invalid(message).with_hint("redirect to a name and path that a job serves"))
+            let mut refusal =
+                Refusal::invalid(message).with_hint("redirect to a name and path that a job serves");
+            if let Some((job, _)) =
+                jobs.iter().find(|(_, document)| Route::all_in(document).any(|it| it == *route))
+            {
+                refusal = refusal.of_route(job, route).of_key("redirect");
+            }
+            Err(refusal)
         }
         None => Ok(()),
     }
@@ -118,7 +126,10 @@ fn check_checkers(
             && submitted.iter().all(|&(other, _)| *other != key)
         {
             let message = format!("{route} cannot use the job {key} for `auth`: it {fault}");
-            return Err(Refusal::invalid(message).with_hint(&fault.hint(&key, &job.owner)));
+            return Err(Refusal::invalid(message)
+                .with_hint(&fault.hint(&key, &job.owner))
+                .of_route(job, &route)
+                .of_key("auth"));
         }
     }
     Ok(())
@@ -130,7 +141,7 @@ fn check_published(job: &JobKey, document: &Value) -> Result<(), Refusal> {
         let message = format!(
             "job {job} publishes the port {CERTIFICATE_PORT}, which is reserved for the domain proxy"
         );
-        return Err(Refusal::conflict(message, "publish another port"));
+        return Err(Refusal::conflict(message, "publish another port").of_port(job, CERTIFICATE_PORT));
     }
     Ok(())
 }

@@ -170,12 +170,19 @@ impl Active {
     /// Suggests a higher limit if the task's last report shows an OOM kill at its memory limit.
     pub(crate) fn more_memory(&self, key: TaskKey) -> Option<Fix> {
         let (node, report) = self.last.get(key, &self.view)?;
-        LimitKill::of(report, node, &self.view)?.fix(&self.ledger, "")
+        LimitKill::of(report, node, &self.view)?.fix(&self.ledger)
     }
 
     /// Returns [`Self::more_memory`] as a clause to append to a failure.
     fn memory_hint(&self, key: TaskKey) -> Option<String> {
-        self.more_memory(key).map(|fix| format!("; {}", fix.sentence()))
+        let fix = self.more_memory(key)?;
+        // The next release would undo a `covey set`.
+        let has_files =
+            self.ledger.job_by_uid(key.uid).is_some_and(|(_, record)| record.stored().has_stack());
+        Some(match has_files && !fix.actions.is_empty() {
+            true => "; raise its memory limit in the stack's files".to_owned(),
+            false => format!("; {}", fix.sentence()),
+        })
     }
 
     /// Number of unfinished copies of jobs with this name, on nodes that are not gone.

@@ -33,7 +33,7 @@ const MAX_ROWS_WITHOUT_COPY: u32 = 10_000;
 /// Limits on each row's reason, so that the list fits in one response. `covey why` shows all obstacles.
 const MAX_REASON_OBSTACLES: usize = 6;
 pub(crate) const MAX_REASON_BYTES: usize = 240;
-const PORTS_CLOSED: &str = "not ready: no port is open";
+const PORTS_CLOSED: &str = "no port is open";
 
 /// One index of a job: its newest copy, or why there is none.
 #[derive(Debug, Clone, PartialEq)]

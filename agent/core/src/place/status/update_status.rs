@@ -6,7 +6,7 @@ use model::{
     ids::JobKey,
     job::{Job, quantity::format_duration, update::Stage},
     obstacle::Infeasible,
-    task::{GateVerdict, State, why_not_ready},
+    task::{GateVerdict, State},
     util::text::list,
 };
 use placement::intent::DesiredJob;
@@ -168,7 +168,7 @@ fn failing(wanted: &DesiredJob, update: &Update, rows: &[TaskRow]) -> Option<Str
         let next = report.successor.as_ref().filter(|next| next.version == update.to);
         let (failures, reason) = match next {
             Some(next) if next.failures == 0 => {
-                let why = next.reason.as_deref().map(why_not_ready);
+                let why = next.reason.as_deref();
                 let why = why.map(|why| format!(": {why}")).unwrap_or_default();
                 return Some(format!("the new copy of {}/{index} is not ready yet{why}", wanted.key.name));
             }

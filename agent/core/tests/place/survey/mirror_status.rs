@@ -40,6 +40,7 @@ fn copy(state: CopyState) -> CopyReport {
         used_percent: None,
         resync_percent: None,
         problem: None,
+        is_too_small: false,
         awaited_image: None,
         reached: None,
         acknowledged: Default::default(),

@@ -150,6 +150,7 @@ impl Mirrors {
             used_percent: point.filter(|_| is_serving).and_then(|point| mirrored::used_percent(&point)),
             resync_percent: status.as_ref().and_then(|status| status.resync_percent),
             problem: problem(slot, &facts, status),
+            is_too_small: mount == Mount::TooSmall,
             ..facts.report(slot.id)
         };
         if stage != Some(Stage::Building) && slot.state().memory.publish(report, now_ms) {

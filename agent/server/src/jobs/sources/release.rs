@@ -374,7 +374,9 @@ impl<'a> Draft<'a> {
                 || self.ledger.jobs.get(&self.key.sibling(&old.job)).is_some_and(|it| !it.is_ended())
             {
                 let message = format!("{} has the data that {} would take over", old.job, old.successor);
-                return Err(Refusal::conflict(message, "deploy the files with `covey up --prune`").into());
+                return Err(Refusal::conflict(message, "deploy the files with `covey up --prune`")
+                    .of_job(&old.successor)
+                    .into());
             }
         }
         Ok(stack)
@@ -465,7 +467,9 @@ impl<'a> Draft<'a> {
             let record = ledger.jobs.get(&key.sibling(&name));
             if record.is_some_and(|record| record.stored().stack() != Some(key.name.as_str())) {
                 let message = format!("the job {name} exists, and does not belong to {key}");
-                return Err(Refusal::conflict(message, "rename the service, or remove that job"));
+                return Err(
+                    Refusal::conflict(message, "rename the service, or remove that job").of_job(&name)
+                );
             }
             if !spared.contains(&name) {
                 let active = record.filter(|record| !record.stopped);

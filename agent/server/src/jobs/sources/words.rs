@@ -1,7 +1,6 @@
 //! Finds the Compose service that a job came from, so that an explanation can use the words of the user's file.
 
 use api::calls;
-use jobtext::words::{has_job_words, reword_status};
 use ledger::stacks::{Edit, Release};
 use model::ids::JobKey;
 
@@ -34,21 +33,4 @@ pub(crate) async fn service_of(cx: &Context<'_>, job: &JobKey, version: Option<u
     let facts = volume_facts(cx, &ledger, &key).await.ok()?;
     let converted = convert(&recorded, &variables, &facts).await.ok()?;
     converted.jobs.into_iter().find(|it| it.name == job.name)
-}
-
-/// Rewrites status texts about one version of a job. Returns whether any of them had a translation.
-pub(crate) async fn reword_statuses(
-    cx: &Context<'_>,
-    job: &JobKey,
-    version: Option<u64>,
-    texts: Vec<&mut String>,
-) -> bool {
-    if !texts.iter().any(|text| has_job_words(text)) {
-        return false;
-    }
-    let Some(service) = Box::pin(service_of(cx, job, version)).await else { return false };
-    for text in texts {
-        reword_status(text, &service);
-    }
-    true
 }

@@ -92,7 +92,7 @@ impl<'a> Statement<'a> {
                     self.send(&page).await?;
                 }
                 FromChild::Close(number) => drop(self.scans.remove(&number)),
-                FromChild::Failed(Refusal { code, message, hint }) => {
+                FromChild::Failed(Refusal { code, message, hint, .. }) => {
                     return Err(Refusal::new(code, message, hint.as_deref()));
                 }
                 part => return Ok(part),

@@ -121,7 +121,7 @@ async fn play(
         let replies = match does {
             Does::Answers(document) => vec![document.into_reply(), Reply::End],
             Does::Refuses(code) => {
-                let refusal = Refusal { code, message: "no".into(), hint: None };
+                let refusal = Refusal { code, message: "no".into(), hint: None, cause: None };
                 vec![Reply::Error(refusal)]
             }
             Does::Names(placer) => vec![Reply::NotPlacer { placer }],

@@ -111,7 +111,7 @@ async fn stream_archive(
                 let hint = Some(failure.hint.clone()).filter(|hint| !hint.is_empty());
                 let code = if not_found { ErrorCode::NotFound } else { ErrorCode::Failed };
                 let message = format!("{}/{}: {failure}", local.about.job, local.about.index);
-                Part::Failed(Refusal { code, message, hint })
+                Part::Failed(Refusal { code, message, hint, cause: None })
             }
             // The copy process was killed, by its task or together with it.
             (Err(_), status) => {

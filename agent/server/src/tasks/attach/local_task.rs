@@ -127,7 +127,7 @@ impl<'a> LocalTask<'a> {
             ),
             Err(_) => return Err(start_interrupted()),
         };
-        Err(Refusal { code, message, hint: Some(hint).filter(|hint| !hint.is_empty()) })
+        Err(Refusal { code, message, hint: Some(hint).filter(|hint| !hint.is_empty()), cause: None })
     }
 }
 

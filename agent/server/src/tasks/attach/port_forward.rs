@@ -113,6 +113,11 @@ async fn resolve_port(local: &LocalTask<'_>, port: &str) -> Result<u16, Refusal>
         let names: Vec<&str> = known.keys().map(String::as_str).collect();
         let has = if names.is_empty() { "none with a name".into() } else { names.join(", ") };
         let message = format!("{job}/{index} has no port called `{port}`: it has {has}");
-        Refusal { code: ErrorCode::NotFound, message, hint: Some("you can also use a port number".into()) }
+        Refusal {
+            code: ErrorCode::NotFound,
+            message,
+            hint: Some("you can also use a port number".into()),
+            cause: None,
+        }
     })
 }

@@ -122,8 +122,7 @@ pub(super) async fn send(
     if is_one {
         done = json!(all.clone().into_only_job());
     }
-    let SubmittedAll { jobs: submitted, dropped, mut notes, release } = all;
-    notes.iter_mut().for_each(|note| places.reword_note(note));
+    let SubmittedAll { jobs: submitted, dropped, notes, release } = all;
     print_notes(&notes);
     if args.prune && !is_release {
         for name in &dropped {
@@ -180,21 +179,13 @@ pub(crate) async fn follow_release(
 }
 
 /// Prefixes an error with the line of the job file or Compose file that causes it.
-fn with_line(mut failure: Failure, sources: &[String], places: &Places) -> Failure {
-    let find_key = |document: &Value| match &failure {
-        Failure::Refused(refusal) => {
-            blame::denied_key(document, refusal).or_else(|| blame::route_key(document, refusal))
-        }
-        Failure::Unsettled { message, .. } => blame::unresponsive_key(document, message),
-        _ => None,
-    };
-    let in_job_file = || sources.iter().find_map(|source| jobfile::line_of(Path::new(source), find_key));
-    let in_compose_file = places.line_of(find_key).filter(|_| !matches!(failure, Failure::Refused(_)));
-    let Some(line) = in_compose_file.or_else(in_job_file) else { return places.add_to(failure) };
-    if let Failure::Refused(Refusal { message, .. }) | Failure::Unsettled { message, .. } = &mut failure {
-        *message = format!("{line}: {message}");
+fn with_line(failure: Failure, sources: &[String], places: &Places) -> Failure {
+    let Failure::Refused(refusal) = failure else { return failure };
+    let find_key = |document: &Value| blame::key_in(document, &refusal);
+    match sources.iter().find_map(|source| jobfile::line_of(Path::new(source), find_key)) {
+        Some(line) => Refusal { message: format!("{line}: {}", refusal.message), ..refusal }.into(),
+        None => places.add_to(refusal.into()),
     }
-    failure
 }
 
 /// Prints the cell's notes on a submission.

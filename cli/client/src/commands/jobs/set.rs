@@ -71,8 +71,12 @@ pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
         let submitted = response.as_ref().cloned().unwrap_or_default();
         print_notes(&submitted.notes);
         let response = response.map(|submitted| json!(submitted));
-        outcomes.add(&target, response, |done: &Submitted| report(&target.to_string(), done))?;
-        if !resolved.items.iter().any(|item| item.target == target && is_stopped_service(item)) {
+        let is_stopped = resolved.items.iter().any(|item| item.target == target && is_stopped_service(item));
+        outcomes.add(&target, response, |done: &Submitted| match is_stopped && done.changed {
+            true => format!("changed {target}, which stays stopped; `covey start {target}` starts it"),
+            false => report(&target.to_string(), done),
+        })?;
+        if !is_stopped {
             awaited.push(wait::Target::of(&job, target.job, submitted.version));
         }
     }

@@ -134,7 +134,7 @@ async fn until_released(
             (None, None) => waiter.show("waiting for the follower to read the repository".to_owned()),
             (None, Some(Tried { commit, outcome })) => match outcome {
                 Attempt::Running => waiter.show(format!("releasing commit {}", printable(&commit))),
-                Attempt::Failed { text } => {
+                Attempt::Failed { text, .. } => {
                     return Err(
                         waiter.unsettled(printable_lines(&format!("commit {commit} has failed:\n{text}")))
                     );

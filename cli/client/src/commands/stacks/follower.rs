@@ -33,6 +33,9 @@ enum Setback {
     /// The commit is to blame, and is not tried again.
     #[error("{0}")]
     Failed(String),
+    /// These variables have no value. The commit is tried again when one is set.
+    #[error("{0}")]
+    Unset(String, Vec<String>),
     /// The attempt is repeated after the next listing.
     #[error("{0}")]
     Postponed(String),
@@ -144,7 +147,11 @@ impl Follower<'_> {
             // A freeze pauses releases, so the failure says nothing about the commit.
             Err(Setback::Failed(text)) if !self.read().await?.1 => {
                 say!("commit {commit} has failed, and is not tried again");
-                Attempt::Failed { text }
+                Attempt::Failed { text, missing_variables: Vec::new() }
+            }
+            Err(Setback::Unset(text, mut missing_variables)) => {
+                missing_variables.truncate(ledger::stacks::MAX_FOLLOW_ITEMS);
+                Attempt::Failed { text, missing_variables }
             }
             Err(why) => {
                 self.postponed.set(Some(bounded(format!("commit {commit} will be tried again: {why}"))));

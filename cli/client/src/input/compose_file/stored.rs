@@ -40,9 +40,6 @@ use crate::{
     session::Session,
 };
 
-/// Precedes the indented list of the changes that `--keep-changes` keeps. A stack's follower reads that list.
-pub(crate) const KEPT_HEADING: &str =
-    "these changes are not in your files or your environment, and stay as they are:";
 /// These describe the client's machine, not the stack. A colleague's values must not change the jobs.
 const MACHINE_VARIABLES: [&str; 9] =
     ["HOME", "USER", "LOGNAME", "UID", "GID", "HOSTNAME", "PATH", "SHELL", "TMPDIR"];
@@ -99,22 +96,19 @@ pub(crate) fn job_in_copy(job: &str, original: &str, services: &[ServiceName]) -
 }
 
 /// The conversion ends at the first required variable that has no value. This names the others too, so that they can all
-/// be set at once. The overview of a followed stack reads the names from this text.
-fn with_other_variables(
-    mut errors: Vec<compose::Message>,
-    input: &Input,
-    disk: &Recorder<'_>,
-) -> Vec<compose::Message> {
-    let Some(first) = errors.first_mut().filter(|error| error.text.contains(" is required")) else {
-        return errors;
-    };
-    for (name, missing) in compose::missing_variables(input, disk).unwrap_or_default() {
-        let sentence = format!("the variable {name} is required");
-        if missing.is_required && !first.text.starts_with(&sentence) {
-            first.text += &format!("; {sentence} too");
+/// be set at once.
+fn with_missing_variables(mut errors: Vec<compose::Message>, input: &Input, disk: &Recorder<'_>) -> Failure {
+    let missing = compose::missing_variables(input, disk).unwrap_or_default();
+    let is_unset = |error: &&mut compose::Message| error.variable.is_some();
+    let Some(first) = errors.first_mut().filter(is_unset) else { return failure(errors) };
+    let mut variables = Vec::from_iter(first.variable.clone());
+    for (name, _) in missing.into_iter().filter(|(_, missing)| missing.is_required) {
+        if !variables.contains(&name) {
+            first.text += &format!("; the variable {name} is required too");
+            variables.push(name);
         }
     }
-    errors
+    Failure::Unset { errors: Box::new(failure(errors)), variables }
 }
 
 async fn read_stored(stack: &JobName, session: &Session) -> Result<(StackSource, Variables), Failure> {
@@ -212,7 +206,7 @@ impl<'a> Converter<'a> {
             recording: RefCell::default(),
         };
         let stack = compose::convert(&self.input, &recorder, facts)
-            .map_err(|errors| failure(with_other_variables(errors, &self.input, &recorder)))?;
+            .map_err(|errors| with_missing_variables(errors, &self.input, &recorder))?;
         let Recording { mut source, files: mut variables, from_cell } = recorder.recording.into_inner();
         source.project.clone_from(&stack.project);
         source.profiles.clone_from(&self.input.profiles);
@@ -247,13 +241,13 @@ impl<'a> Converter<'a> {
         Ok(Conversion { stack, source, variables })
     }
 
-    /// Finds what the first conversion would undo, and decides whether later conversions keep it.
+    /// Finds what the first conversion would undo, and decides whether later conversions keep it. Returns what is kept.
     pub(super) fn settle_changes(
         &mut self,
         draft: &Conversion,
         request: &Request<'_>,
         purpose: Purpose,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<String>, Failure> {
         let with_sets = |job: &compose::Job| {
             // The job may need its image to be valid.
             let file = jobfile::from_document(job.document.clone(), "--set", &request.sets_of(&job.name));
@@ -276,7 +270,9 @@ impl<'a> Converter<'a> {
         self.keeps_edits = request.on_changes == OnChanges::Keep;
         if !changes.is_empty() && request.options.copy.is_none() {
             match self.keeps_edits {
-                true => say!("{KEPT_HEADING}"),
+                true => {
+                    say!("these changes are not in your files or your environment, and stay as they are:")
+                }
                 false => {
                     say!("these changes are not in your files or your environment, and would be overwritten:")
                 }
@@ -306,7 +302,7 @@ impl<'a> Converter<'a> {
         if purpose == Purpose::Run && request.options.copy.is_none() {
             self.check_choice_of_files(request.on_changes)?;
         }
-        Ok(())
+        Ok(if self.keeps_edits && request.options.copy.is_none() { changes } else { Vec::new() })
     }
 
     /// Fails if `COMPOSE_FILE` has chosen the stack's files, and the user has not chosen others. The default files often

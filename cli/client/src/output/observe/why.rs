@@ -10,7 +10,7 @@ use ledger::UpdateState;
 use model::{
     job::{Band, scaling::Hold},
     resources::{CPU, DISK, MEMORY},
-    task::{STOPPING_PREFIX, State},
+    task::State,
 };
 use placement::why::exact_amount;
 
@@ -174,7 +174,7 @@ fn reason(task: &Why) -> &str {
 
 fn state(task: &Why) -> String {
     let word = condition_word(&task.condition, &task.state);
-    match reason(task).trim_start_matches(STOPPING_PREFIX) {
+    match reason(task) {
         "" => word,
         reason => format!("{word}: {}", text(reason)),
     }
@@ -214,6 +214,7 @@ fn why_group(tasks: &[&Why]) -> String {
     }
     for obstacle in obstacles {
         text += &format!("  {}{}\n", printable(&obstacle.text), nodes(&obstacle.nodes, &obstacle.text));
+        text.extend(obstacle.place.iter().map(|place| format!("    see {}\n", printable(place))));
     }
     if !fixes.is_empty() {
         text.push_str("possible fixes, cheapest first:\n");

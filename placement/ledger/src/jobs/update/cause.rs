@@ -2,7 +2,12 @@
 
 use std::fmt;
 
-use model::{job::quantity::format_duration, task::symptom::Symptom, util::text::truncate};
+use crate::level::LEVEL_2_2;
+use model::{
+    job::quantity::format_duration,
+    task::symptom::{Symptom, SymptomKind},
+    util::text::truncate,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +71,19 @@ impl UpdateCause {
     /// Returns the cause as a sentence of limited length.
     pub fn text(&self) -> String {
         truncate(self.to_string(), MAX_REASON_BYTES)
+    }
+
+    /// Leaves out how a check has failed below the level of 2.2, as the voters of 2.1 do.
+    pub(super) fn at_level(&self, level: u32) -> UpdateCause {
+        let mut cause = self.clone();
+        if let Self::TaskFailed { symptom: Some(symptom), .. }
+        | Self::NoProgress { task: Some(StuckTask { symptom: Some(symptom), .. }), .. } = &mut cause
+            && let SymptomKind::FailedCheck { how, .. } = &mut symptom.kind
+            && level < LEVEL_2_2
+        {
+            *how = None;
+        }
+        cause
     }
 
     /// Returns a copy for the ledger's state, in which long quotes are truncated.

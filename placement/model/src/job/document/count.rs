@@ -146,7 +146,7 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         range.refuse(
             &["min"],
             "cannot be 0 without a TCP port: no connection could wake the service",
-            "name its port below [task], as in ports = [80], or set min = 1",
+            "name its port below [task], as in ports = [80] (in a Compose file, `expose: [80]`), or set `min` to 1",
         )?;
     }
     // Databases listen before they can serve, and would reject the very client that woke them.
@@ -154,7 +154,7 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         range.refuse(
             &["min"],
             "cannot be 0 for a task with volumes and no `ready` check: a waking database would reject its first client",
-            "below [task], add a check such as ready = { command = [\"pg_isready\"] }; \
+            "below [task], add a check such as ready = { command = [\"pg_isready\"] } (in a Compose file, a `healthcheck`); \
              if the program serves as soon as it listens, ready = { tcp = \"PORT\" } is enough",
         )?;
     }

@@ -257,7 +257,12 @@ impl<'a> Edit<'a> {
             if self.draft.skips_build(job) && unbuilt.insert(&job.image) {
                 let text = format!("`build` is skipped, and the image {} is used as it is", job.image);
                 let hint = Some(format!("to build it, {}", compose::NEEDS_CLIENT_HINT));
-                self.remarks.push(Message { place: job.place_of_image().clone(), text, hint });
+                self.remarks.push(Message {
+                    place: job.place_of_image().clone(),
+                    text,
+                    hint,
+                    variable: None,
+                });
             }
         }
     }

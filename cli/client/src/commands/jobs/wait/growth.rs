@@ -34,7 +34,7 @@ pub(super) async fn until_grown(
     let mut was_growing = details.versions.len() > 1;
     loop {
         let growing = details.mirrors.iter().find(is_too_small);
-        let stuck = details.mirrors.iter().find(|mirror| mirror.status.cannot_grow());
+        let stuck = details.mirrors.iter().find(|mirror| mirror.status.cannot_grow);
         // A reason that is there at once may be about the previous size.
         let is_certain = begun.elapsed() >= POLL_INTERVAL;
         let late = growing.filter(|_| begun.elapsed() >= GROWTH_TIMEOUT);

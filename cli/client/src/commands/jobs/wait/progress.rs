@@ -12,7 +12,7 @@ use api::{
 use ledger::UpdateState;
 use model::{
     job::{Job, Kind, eligibility::PROXY_JOB, quantity::format_duration},
-    task::{STOPPING_PREFIX, State},
+    task::State,
 };
 
 use super::excerpt::Runs;
@@ -282,7 +282,7 @@ fn unready_task(job: &JobDetails, target: &Target, task: &Task) -> UnreadyTask {
         details.push_str(", no check has passed yet");
     }
     if let Some(reason) = task.reason.as_ref().filter(|reason| !reason.is_empty()) {
-        let reason = crate::prose::relative_times(reason.trim_start_matches(STOPPING_PREFIX));
+        let reason = crate::prose::relative_times(reason);
         details.push_str(&format!(": {}", printable(&reason)));
     }
     if let Some(how) = describe_exit(task.exit.as_ref()).filter(|how| !details.contains(how)) {

@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{Setback, bounded, decide};
-use crate::{failure::Failure, input::compose_file::stored::KEPT_HEADING, os, output::printable};
+use crate::{failure::Failure, os, output::printable};
 
 const CONNECTION_VARIABLES: [&str; 3] = [SOCKET_VARIABLE, CREDENTIAL_VARIABLE, "COVEY_OWNER"];
 const MAX_SUBJECT_BYTES: usize = 200;
@@ -33,27 +33,22 @@ pub(super) struct Checkout<'a> {
     pub(super) message: &'a str,
 }
 
-/// What `--json` prints for an error.
-#[derive(Deserialize)]
-struct ErrorDocument {
-    error: Refusal,
+/// A document that `covey up --json` prints.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Printed {
+    error: Option<Refusal>,
+    kept_changes: Vec<String>,
 }
 
-/// The parts of the child's output that go into a report.
+/// The last lines of the child's output, which go into a report.
 #[derive(Default)]
 struct Transcript {
     tail: VecDeque<String>,
-    kept_changes: Vec<String>,
-    is_in_kept_changes: bool,
 }
 
 impl Transcript {
     fn add(&mut self, line: &str) {
-        let change = line.strip_prefix("  ").filter(|_| self.is_in_kept_changes);
-        self.is_in_kept_changes = change.is_some() || line == KEPT_HEADING;
-        if self.kept_changes.len() < MAX_FOLLOW_ITEMS {
-            self.kept_changes.extend(change.map(|change| decide::kept_change(change.to_owned())));
-        }
         if is_about_layers(line) {
             return;
         }
@@ -116,13 +111,21 @@ pub(super) async fn up(
     let mut child = up.kill_on_drop(true).spawn().map_err(failed)?;
     let recording = Transcript::record(child.stderr.take());
     let (transcript, output) = tokio::try_join!(recording, child.wait_with_output()).map_err(failed)?;
+    let documents = String::from_utf8_lossy(&output.stdout);
+    let printed = documents.lines().filter_map(|line| serde_json::from_str::<Printed>(line).ok());
     if output.status.success() {
-        return Ok(transcript.kept_changes);
+        let kept = printed.flat_map(|document| document.kept_changes).take(MAX_FOLLOW_ITEMS);
+        return Ok(kept.map(|change| decide::kept_change(printable(&change).into_owned())).collect());
     }
 
-    let documents = String::from_utf8_lossy(&output.stdout);
-    let error = documents.lines().rev().find_map(|line| serde_json::from_str::<ErrorDocument>(line).ok());
-    let error = error.map(|document| document.error);
+    let error = printed.rev().find_map(|document| document.error);
+    // The cell says how to set the variables, because nobody can change a follower's environment.
+    if let Some(Refusal { message, cause: Some(cause), .. }) = &error
+        && !cause.variables.is_empty()
+    {
+        say!("{message}");
+        return Err(Setback::Unset(bounded(message.clone()), cause.variables.clone()));
+    }
     let cause = match &error {
         Some(Refusal { message, hint: Some(hint), .. }) => format!("{}\nhint: {hint}", message.trim_end()),
         Some(Refusal { message, .. }) => message.clone(),
@@ -142,13 +145,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transcript_has_the_kept_changes_and_the_last_lines() {
+    fn a_transcript_has_the_last_lines() {
         let mut transcript = Transcript::default();
-        for line in ["  early", KEPT_HEADING, "  count of web", "  MODE", "building", "  step"] {
-            transcript.add(line);
-        }
         (0..100).for_each(|number| transcript.add(&number.to_string()));
-        assert_eq!(transcript.kept_changes, ["count of web", "MODE"]);
         assert_eq!(transcript.tail.len(), TAIL_LINES);
         assert_eq!(transcript.tail[TAIL_LINES - 1], "99");
     }

@@ -166,7 +166,7 @@ mod tests {
         for (outcome, expected) in [
             (Attempt::Running, Action::Repeat),
             (Attempt::Released { kept_changes: Vec::new() }, Action::Nothing),
-            (Attempt::Failed { text: String::new() }, Action::Nothing),
+            (Attempt::Failed { text: String::new(), missing_variables: Vec::new() }, Action::Nothing),
         ] {
             let following =
                 Following { tried: Some(Tried { commit: "aa".into(), outcome }), ..Following::default() };
