@@ -521,7 +521,7 @@ def restore_a_backup(week):
     week.write_note("written after the backup")
     ann.button("Restore", backups_of(ann, "notes-db/0")).first.click()
     ann.confirm("notes-db/0", "Restore")
-    expect(ann.dialog).to_contain_text("The volumes are restored, and the task is starting", timeout=RELEASE_TIMEOUT_MS)
+    expect(ann.dialog).to_contain_text("The volumes are restored", timeout=RELEASE_TIMEOUT_MS)
     week.check_view("restore-progress")
     ann.submit("Close")
     notes = week.notes()

@@ -16,6 +16,7 @@ import { Placeholder } from './ui';
 import { Dialogs, closeDialogs } from './ui/dialog';
 import { Frame } from './ui/frame';
 import { applyTheme, listenToKeys, prepareSearch } from './ui/keys';
+import { Question } from './ui/question';
 import { SessionEnded, SignIn } from './ui/sign-in';
 import { listenToRows } from './ui/table';
 
@@ -30,6 +31,7 @@ function SignedIn() {
     <>
       <CurrentView />
       <Dialogs />
+      <Question />
     </>
   );
 }

@@ -1,35 +1,33 @@
 // The dialog before each change: what will happen, the equal command, and the button that applies it.
 import { useEffect, useState } from 'preact/hooks';
 import { type Loaded, refusalOf, useObstacle } from '../api';
-import { capital, sentence } from '../lib/format';
-import { covey, wordsOf } from '../lib/names';
+import { sentence } from '../lib/format';
+import { covey } from '../lib/names';
 import { Forecast } from '../parts/forecast';
 import { Button, ErrorNote, FormDialog, Placeholder, TextInput, copy, openDialog, toast } from '../ui';
-import { type Step, stepOf, stepsOf } from './commands';
+import type { Change, Step } from './changes';
 import type { Plan } from './plans';
-import { isPlaceholder } from './words';
 import '../css/actions.css';
 
 const TYPING_DELAY_MS = 250;
 
-const lineOf = (steps: Step[]) => steps.map((step) => step.text).join(' && ');
+const lineOf = (steps: Step[]) => steps.map((step) => covey(...step.words)).join(' && ');
 
 /** The plans of exactly these steps: never those of arguments that the user has changed since. */
 function usePlans(steps: Step[], attempt: number): Loaded<Plan[]> {
   const key = `${attempt} ${lineOf(steps)}`;
   const [result, setResult] = useState<Loaded<Plan[]> & { key: string }>();
   useEffect(() => {
-    const preparations = steps.map((step) => step.prepare);
-    if (!preparations.every((prepare) => prepare !== null)) return;
+    if (steps.length === 0) return;
     let isCurrent = true;
-    async function load(all: (() => Promise<Plan>)[]) {
-      const loaded = await Promise.all(all.map((prepare) => prepare())).then(
+    async function load() {
+      const loaded = await Promise.all(steps.map((step) => step.prepare())).then(
         (data) => ({ data }),
         (error) => ({ error: refusalOf(error) }),
       );
       if (isCurrent) setResult({ ...loaded, key });
     }
-    const timer = setTimeout(() => load(preparations), result ? TYPING_DELAY_MS : 0);
+    const timer = setTimeout(load, result ? TYPING_DELAY_MS : 0);
     return () => {
       isCurrent = false;
       clearTimeout(timer);
@@ -56,7 +54,7 @@ function Previews({ steps, plans, applied }: { steps: Step[]; plans: Plan[]; app
       {steps.map((step, i) => (
         <div key={i} class="step">
           <h3>
-            {i + 1}. <code>{step.text}</code>
+            {i + 1}. <code>{lineOf([step])}</code>
           </h3>
           {i < applied ? <p>Done.</p> : <PlanPreview plan={plans[i]} />}
         </div>
@@ -65,33 +63,28 @@ function Previews({ steps, plans, applied }: { steps: Step[]; plans: Plan[]; app
   );
 }
 
-function Expected({ step }: { step: Step }) {
-  const placeholder = step.args.find(isPlaceholder)?.split('=').at(-1);
-  return (
-    <p class="soft">
-      {placeholder ? `Replace ${placeholder} with a value.` : `Expected: ${step.verb.input?.expected}`}
-    </p>
-  );
-}
-
-function Heading({ steps: [step, ...others] }: { steps: Step[] }) {
+function Heading({ changes: [{ label, subject }, ...others] }: { changes: Change[] }) {
   if (others.length > 0) return <>Apply the fix</>;
-  if (!step.subject) return <>{step.verb.label}</>;
   return (
     <>
-      {capital(step.head.at(-2) ?? '')} <span class="mono">{step.subject}</span>
+      {label} <span class="mono">{subject}</span>
     </>
   );
 }
 
-function ChangeDialog({ given, remark }: { given: Step[]; remark?: string }) {
-  const [first] = given;
-  const input = given.length === 1 && first.verb.input;
-  const [typed, setTyped] = useState<string>();
+const initialTexts = (change: Change) => change.form?.fields.map((field) => field.initial) ?? [];
+
+function ChangeDialog({ changes, remark }: { changes: Change[]; remark?: string }) {
+  const form = changes.length === 1 ? changes[0].form : undefined;
+  const [typed, setTyped] = useState<string[]>();
+  const texts = typed ?? initialTexts(changes[0]);
   const [attempt, setAttempt] = useState(0);
   /** After a failure, the steps that have succeeded are not repeated. */
   const [applied, setApplied] = useState(0);
-  const steps = typed === undefined ? given : [stepOf([...first.head, ...wordsOf(typed)]) ?? first];
+  const completed = changes.map((change) =>
+    change.complete(typed?.map((text) => text.trim()) ?? initialTexts(change)),
+  );
+  const steps = completed.every((step) => step !== null) ? completed : [];
   const { data: plans, error } = usePlans(steps, attempt);
   const obstacle = useObstacle();
   const [isOutdated, setOutdated] = useState(false);
@@ -124,7 +117,7 @@ function ChangeDialog({ given, remark }: { given: Step[]; remark?: string }) {
     <FormDialog
       // A new preview discards the error of the last attempt.
       key={attempt}
-      title={<Heading steps={given} />}
+      title={<Heading changes={changes} />}
       submit="Apply"
       onSubmit={apply}
       disabled={!plans || obstacle !== null}
@@ -137,18 +130,23 @@ function ChangeDialog({ given, remark }: { given: Step[]; remark?: string }) {
         </>
       }
     >
-      {input && (
+      {form?.fields.map(({ label }, i) => (
         <TextInput
-          label={input.label}
-          value={typed ?? first.text.slice(covey(...first.head).length).trim()}
-          onChange={setTyped}
+          key={label}
+          label={label}
+          value={texts[i]}
+          onChange={(text) => setTyped(texts.with(i, text))}
           onFocus={(event) => typed === undefined && event.currentTarget.select()}
-          autofocus
+          autofocus={i === 0}
         />
-      )}
+      ))}
       <div class="change-preview" aria-live="polite">
         {plans && <Previews steps={steps} plans={plans} applied={applied} />}
-        {!steps[0].prepare ? <Expected step={steps[0]} /> : !plans && !error && <Placeholder rows={2} />}
+        {steps.length === 0 ? (
+          <p class="soft">Expected: {form?.expected}</p>
+        ) : (
+          !plans && !error && <Placeholder rows={2} />
+        )}
         {remark && typed === undefined && <p class="soft">{sentence(remark)}</p>}
         {obstacle ? <p class="bad">{obstacle}</p> : <ErrorNote error={error} />}
       </div>
@@ -157,36 +155,31 @@ function ChangeDialog({ given, remark }: { given: Step[]; remark?: string }) {
   );
 }
 
-/**
- * Previews a command of `VERBS`, or several that are joined with `&&`, and applies it when the user confirms.
- * Build it with `covey()`, as in `covey('scale', nameOf(job), 3)`. `remark` is shown in the dialog.
- */
-export function openChange(command: string, remark?: string) {
-  const steps = stepsOf(command);
-  if (steps) openDialog(<ChangeDialog given={steps} remark={remark} />);
-  else copy(command);
+/** Previews one change or several, and applies them when the user confirms. `remark` is shown in the dialog. */
+export function openChange(change: Change | Change[], remark?: string) {
+  openDialog(<ChangeDialog changes={[change].flat()} remark={remark} />);
 }
 
 interface ActionProps {
-  command: string;
+  change: Change | Change[];
   label?: string;
   kind?: 'main' | 'grave';
   remark?: string;
 }
 
-/** Opens the dialog of a command. Nothing is shown if the page cannot carry it out, or the user may not. */
-export function ActionButton({ command, label, kind, remark }: ActionProps) {
+/** Opens the dialog of a change. Nothing is shown if the user may not make it. */
+export function ActionButton({ change, label, kind, remark }: ActionProps) {
   const obstacle = useObstacle();
-  const steps = stepsOf(command);
-  if (!steps) return null;
+  const changes = [change].flat();
+  if (!changes.every((one) => one.isAllowed)) return null;
   return (
     <Button
       kind={kind}
       disabled={obstacle !== null}
       title={obstacle ?? undefined}
-      onClick={() => openChange(command, remark)}
+      onClick={() => openChange(changes, remark)}
     >
-      {label ?? (steps.length > 1 ? 'Apply the fix' : steps[0].verb.label)}…
+      {label ?? (changes.length > 1 ? 'Apply the fix' : changes[0].label)}…
     </Button>
   );
 }

@@ -2,13 +2,12 @@
 import { useLive, usePolled } from '../api';
 import type { Subject } from '../lib/events';
 import { sentence } from '../lib/format';
-import { nameOf } from '../lib/names';
+import { type Target, nameOf } from '../lib/names';
 import { Events } from '../parts/events';
 import { Versions } from '../parts/versions';
 import { MergedLog } from '../parts/log';
 import { Glyph, hasEnded } from '../parts/state';
 import { InfoDialog, NameLink, Note, Placeholder } from '../ui';
-import type { Target } from './words';
 
 const DOCTOR_INTERVAL_MS = 60_000;
 const MAX_TASKS = 4;

@@ -1,15 +1,15 @@
 // The fixes of a problem: for each a button if the page can help, and the command to copy.
 import type { ComponentChildren } from 'preact';
-import { type Schema, useSummaryPart } from '../api';
+import type { Schema } from '../api';
 import { pathOf, useAddress } from '../lib/address';
 import { withCode } from '../lib/format';
 import { SetSecretDialog } from '../parts/secrets';
 import { Button, Command, classes, openDialog } from '../ui';
 import { ActionButton } from './change';
 import { DoctorDialog, EventsDialog, LogDialog, VersionsDialog } from './dialogs';
-import { type Lead, leadOf, stackNames } from './leads';
+import { type Lead, leadOf } from './leads';
 
-type Fix = Schema<'ProblemFix'>;
+type Fix = Schema<'Fix'>;
 
 function LeadButton({ lead, isMain, remark }: { lead: Lead; isMain: boolean; remark?: string }) {
   const kind = isMain ? 'main' : undefined;
@@ -20,7 +20,7 @@ function LeadButton({ lead, isMain, remark }: { lead: Lead; isMain: boolean; rem
   );
   switch (lead.to) {
     case 'change':
-      return <ActionButton command={lead.command} kind={kind} remark={remark} />;
+      return <ActionButton change={lead.changes} kind={kind} remark={remark} />;
     case 'view':
       return (
         <a class={classes('button', kind)} href={lead.href}>
@@ -53,11 +53,10 @@ interface FixesProps {
 /** The first button is the main one. */
 export function Fixes({ fixes, max, fallbacks, extra }: FixesProps) {
   useAddress();
-  const stacks = useSummaryPart(stackNames);
   // A link to the present view would do nothing.
   const useful = (lead?: Lead | null) =>
     lead?.to === 'view' && pathOf(lead.href) === pathOf(location.hash) ? null : lead;
-  const all = fixes.map((fix) => ({ ...fix, lead: useful(leadOf(fix.command, stacks)) }));
+  const all = fixes.map((fix) => ({ ...fix, lead: useful(leadOf(fix)) }));
   const shown = all.slice(0, max);
   const first = shown.find((fix) => fix.lead);
   const spare = first ? null : [...all.map((fix) => fix.lead), ...fallbacks].find(useful);

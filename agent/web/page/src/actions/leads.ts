@@ -1,23 +1,19 @@
-// Where a suggested command leads on the page: to a change, a form, a dialog or a view.
-import { type Schema, currentUser, mayChange, mayRead } from '../api';
+// Where a fix leads on the page: to a change, a form, a dialog or a view.
+import { type Schema, mayChange, mayRead } from '../api';
 import { link } from '../lib/address';
 import type { Subject } from '../lib/events';
-import { stepsOf } from './commands';
-import { type Target, commandsOf, isNodeName, isPlaceholder, targetOf } from './words';
+import type { Target } from '../lib/names';
+import * as changes from './changes';
+
+type Action = Schema<'FixAction'>;
 
 export type Lead =
-  | { to: 'change'; command: string }
+  | { to: 'change'; changes: changes.Change[] }
   | { to: 'view'; label: string; href: string }
   | { to: 'log'; of: Target; previous?: boolean }
   | { to: 'versions' | 'secret'; of: Target }
   | { to: 'events'; of: Subject }
   | { to: 'doctor' };
-
-/** The names, as `OWNER/NAME`, that stand for a stack rather than a job. */
-export function stackNames({ stacks, jobs }: Schema<'CellSummary'>): string[] {
-  const isJob = (owner: string, name: string) => jobs.some((job) => job.owner === owner && job.name === name);
-  return stacks.filter(({ owner, name }) => !isJob(owner, name)).map(({ owner, name }) => `${owner}/${name}`);
-}
 
 export const view = (label: string, href: string): Lead => ({ to: 'view', label, href });
 
@@ -28,77 +24,98 @@ export function eventsOf({ owner, name, index }: Target): Lead {
   return { to: 'events', of: { owner, job: name, index } };
 }
 
+const apply = (change: changes.Change): Lead | null =>
+  change.isAllowed ? { to: 'change', changes: [change] } : null;
+
 function subjectLead(label: string, target: Target): Lead {
   const { index } = target;
   return view(label, index === undefined ? link.job(target) : link.task({ ...target, index }));
 }
 
-/** Commands whose arguments do not matter. */
-const PAGES: Record<string, Lead> = {
-  'cell doctor': { to: 'doctor' },
-  'node ls': view('Show the nodes', link.page('nodes')),
-  'report advise': view('Show the usage', link.page('usage')),
-  'report top': view('Show the usage', link.page('usage')),
-  'secret ls': view('Show the secrets', link.page('secrets')),
-  'task ls': view('Show the jobs', link.page('jobs', { show: 'troubled' })),
-  'user quota': view('Show the quotas', link.page('users')),
-  'volume ls': view('Show the volumes', link.page('volumes')),
+const volumeLead = (label: string) => (target: Target) =>
+  view(label, link.volume({ ...target, index: target.index ?? 0 }));
+
+const OF_JOB: Record<Schema<'JobVerb'>, (target: Target) => Lead | null> = {
+  why: (target) => subjectLead('Show why', target),
+  show: (target) => subjectLead('Show the job', target),
+  logs: (target) => logOf(target),
+  previous_logs: (target) => logOf(target, true),
+  events: eventsOf,
+  history: (of) => ({ to: 'versions', of }),
+  start: (target) => apply(changes.start(target)),
+  stop: (target) => apply(changes.stop(target)),
+  restart: (target) => apply(changes.restart(target)),
+  restart_failed: (job) => apply(changes.restartFailed(job)),
+  resume: (job) => apply(changes.control('resume', job)),
+  promote: (job) => apply(changes.control('promote', job)),
+  abort: (job) => apply(changes.control('abort', job)),
+  show_stack: (stack) => view('Show the stack', link.stack(stack)),
+  stack_history: (stack) => view('Show the releases', link.stack(stack, 'releases')),
+  back_up: volumeLead('Show the backups'),
+  restore: volumeLead('Show the backups'),
+  move_volumes: volumeLead('Show the volume'),
+  promote_volumes: volumeLead('Show the volume'),
+  verify_volumes: volumeLead('Show the volume'),
+  start_empty: volumeLead('Show the volume'),
+  rename_volumes: volumeLead('Show the volume'),
+  remove_volumes: volumeLead('Show the volume'),
 };
 
-/** For commands such as `covey why NAME`. */
-function leadOfVerb([verb, ...args]: string[], stacks: string[]): Lead | null {
-  const target = targetOf(args.find((arg) => !arg.startsWith('-')));
-  if (!target) return null;
-  const isStack = target.kind ? target.kind === 'stack' : stacks.includes(`${target.owner}/${target.name}`);
-  if (isStack && ['logs', 'why', 'ps', 'show'].includes(verb))
-    return view('Show the stack', link.stack(target));
-  if (verb === 'logs') return logOf(target, args.includes('--previous'));
-  if (verb === 'why') return subjectLead('Show why', target);
-  if (verb === 'show' || verb === 'ps') return subjectLead('Show the job', target);
-  // The dialog of a change cannot set every key, but the editor can.
-  const isEditable = verb === 'set' && mayChange(target.owner);
-  return isEditable ? view('Edit the job', link.edit('job', target.owner, target.name)) : null;
-}
+const OF_NODE: Record<Schema<'NodeVerb'>, (node: string) => Lead | null> = {
+  events: (node) => ({ to: 'events', of: { node } }),
+  undrain: (node) => apply(changes.undrain(node)),
+  prune: (node) => apply(changes.pruneNode(node)),
+  remove: (node) => view('Show the node', link.node(node)),
+};
 
-function leadOfEvents(args: string[]): Lead {
-  if (args[0] === '--about' && isNodeName(args[1])) return { to: 'events', of: { node: args[1] } };
-  const target = targetOf(args[0]);
-  return target ? eventsOf(target) : view('Show the events', link.page('events'));
-}
+const OF_CELL: Record<Schema<'CellVerb'>, () => Lead | null> = {
+  doctor: () => ({ to: 'doctor' }),
+  thaw: () => apply(changes.thaw()),
+  prune_images: () => apply(changes.pruneImages()),
+  advise: () => view('Show the usage', link.page('usage')),
+  list_tasks: () => view('Show the jobs', link.page('jobs', { show: 'troubled' })),
+  list_volumes: () => view('Show the volumes', link.page('volumes')),
+  list_quotas: () => view('Show the quotas', link.page('users')),
+};
 
-/** For commands such as `covey stack show NAME`. */
-function leadOfNoun([noun, verb, ...args]: string[]): Lead | null {
-  const command = `${noun} ${verb}`;
-  if (Object.hasOwn(PAGES, command)) return PAGES[command];
-  if (command === 'report events') return leadOfEvents(args);
-  if (noun === 'node') return isNodeName(args[0]) ? view('Show the node', link.node(args[0])) : null;
-  const target = targetOf(
-    noun === 'env' && args.includes('--stack') ? args[args.indexOf('--stack') + 1] : args[0],
-  );
-  if (!target) return null;
-  if (noun === 'env') return view('Set the variables', link.stack(target, 'variables'));
-  if (noun === 'volume') {
-    const label = ['backup', 'backups', 'restore'].includes(verb) ? 'Show the backups' : 'Show the volume';
-    return view(label, link.volume({ ...target, index: target.index ?? 0 }));
+function leadOfAction(action: Action): Lead | null {
+  switch (action.action) {
+    case 'job':
+      return OF_JOB[action.verb]({ ...action.job, index: action.index ?? undefined });
+    case 'node':
+      return OF_NODE[action.verb](action.node);
+    case 'cell':
+      return OF_CELL[action.verb]();
+    case 'scale':
+      return apply(changes.scale(action.job, action.count));
+    case 'set':
+      // The page sees the values of `env` and `files` hidden, and a patch would write a whole `override` with them.
+      if (action.values.some(({ key }) => key.startsWith('override.')))
+        return mayChange(action.job.owner)
+          ? view('Edit the job', link.edit('job', action.job.owner, action.job.name))
+          : null;
+      return apply(changes.set(action.job, action.values, action.again));
+    case 'roll_back':
+      return apply(changes.rollBack(action.job, action.is_stack ? 'stack' : 'job', action.to ?? undefined));
+    case 'set_secret':
+      return mayChange(action.secret.owner) ? { to: 'secret', of: action.secret } : null;
+    case 'drain':
+      return apply(changes.drain(action.node, action.deadline_minutes));
+    case 'label': {
+      const pairs = Object.entries(action.labels).map(([key, value]) => `${key}=${value}`);
+      return pairs.some((pair) => /\s/.test(pair))
+        ? null
+        : apply(changes.label(action.node, pairs.join(' ')));
+    }
+    case 'shell':
+      return null;
   }
-  if (command === 'stack show') return view('Show the stack', link.stack(target));
-  if (command === 'stack history') return view('Show the releases', link.stack(target, 'releases'));
-  return command === 'job history' ? { to: 'versions', of: target } : null;
 }
 
-function leadOfSecret(command: string): Lead | null {
-  const found = /^covey secret set (?:([a-z][a-z0-9-]*)\/)?(\w[\w.-]*)(?: < FILE)?$/.exec(command);
-  if (!found) return null;
-  const [, owner = currentUser(), name] = found;
-  return mayChange(owner) ? { to: 'secret', of: { owner, name } } : null;
-}
-
-/** Null if the command needs a shell, or the user may not run it. `stacks` is from `stackNames`. */
-export function leadOf(command: string, stacks: string[]): Lead | null {
-  const steps = stepsOf(command);
-  if (steps?.every((step) => step.prepare || step.args.some(isPlaceholder))) return { to: 'change', command };
-  const [words, ...others] = commandsOf(command) ?? [];
-  if (!words) return leadOfSecret(command);
-  if (others.length > 0) return null;
-  return leadOfSecret(command) ?? leadOfNoun(words) ?? leadOfVerb(words, stacks);
+/** Null if the fix needs a shell, or the user may not apply it. */
+export function leadOf({ actions }: Schema<'Fix'>): Lead | null {
+  const leads = actions.map(leadOfAction);
+  if (leads.length <= 1) return leads.at(0) ?? null;
+  if (!leads.every((lead) => lead?.to === 'change')) return null;
+  return { to: 'change', changes: leads.flatMap((lead) => lead.changes) };
 }

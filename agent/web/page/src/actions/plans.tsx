@@ -1,12 +1,11 @@
 // For each change: the requests that preview it, and the one that applies it.
 import type { ComponentChildren } from 'preact';
-import { ApiError, type Schema, get, nullIf, post, preview } from '../api';
+import { ApiError, type Schema, get, post, preview } from '../api';
 import { ago, plural } from '../lib/format';
-import { nameOf } from '../lib/names';
+import { type Target, nameOf } from '../lib/names';
 import { isOpen } from '../parts/state';
 import { Facts } from '../ui';
 import { type Setting, patchOf } from './settings';
-import type { Target } from './words';
 
 type Job = Schema<'JobOverview'>;
 
@@ -140,7 +139,7 @@ export async function control(verb: Control, target: Target): Promise<Plan> {
   };
 }
 
-async function rollBackJob(target: Target, to?: number): Promise<Plan> {
+export async function rollBackJob(target: Target, to?: number): Promise<Plan> {
   const job = await overview(target);
   const request = { path: pathOf(target), body: { to } };
   const isAbort = job.update?.verbs.includes('abort') && to === undefined;
@@ -155,7 +154,7 @@ async function rollBackJob(target: Target, to?: number): Promise<Plan> {
   };
 }
 
-async function rollBackStack(target: Target, release?: number): Promise<Plan> {
+export async function rollBackStack(target: Target, release?: number): Promise<Plan> {
   const path = pathOf(target);
   const { items } = await get('/v1/stacks/{owner}/{name}/releases', { path });
   const wanted = items.find((item) => item.release === release);
@@ -182,22 +181,6 @@ async function rollBackStack(target: Target, release?: number): Promise<Plan> {
       return { changed: jobs.some((job) => job.changed) };
     },
   };
-}
-
-/** Resolves a name without `job:` or `stack:` as the command line does. */
-async function isStack(target: Target): Promise<boolean> {
-  if (target.kind) return target.kind === 'stack';
-  const { items } = await get('/v1/stacks');
-  const stack = items.find(({ owner, name }) => owner === target.owner && name === target.name);
-  if (!stack?.jobs.some((job) => job !== target.name)) return false;
-  if (!(await overview(target).catch(nullIf('not_found')))) return true;
-  const name = nameOf(target);
-  const hint = `write job:${name} or stack:${name}`;
-  throw new ApiError({ code: 'invalid', message: `${name} is both a job and a stack`, hint });
-}
-
-export async function rollBack(target: Target, to?: number): Promise<Plan> {
-  return (await isStack(target)) ? rollBackStack(target, to) : rollBackJob(target, to);
 }
 
 export async function drain(node: string, deadlineMs?: number): Promise<Plan> {

@@ -1,27 +1,10 @@
 // Removes a job, as `covey rm --force` does.
-import { ApiError, type Schema, del, get, post } from '../api';
+import { type Schema, post } from '../api';
 import { link, navigate } from '../lib/address';
 import { covey, nameOf } from '../lib/names';
 import { Button, ConfirmByName, openDialog, toast } from '../ui';
 
 type Job = Schema<'JobOverview'>;
-type Path = { owner: string; name: string };
-
-const POLL_INTERVAL_MS = 500;
-const STOP_TIMEOUT_MS = 120_000;
-const ACTIVE_STATES = ['starting', 'running', 'stopping'];
-
-async function stopAndWait(path: Path) {
-  await post('/v1/jobs/{owner}/{name}/stop', { path });
-  const deadline = performance.now() + STOP_TIMEOUT_MS;
-  while (performance.now() < deadline) {
-    const { tasks } = await get('/v1/jobs/{owner}/{name}', { path });
-    if (!tasks.some((task) => ACTIVE_STATES.includes(task.state))) return;
-    await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
-  }
-  const message = `${nameOf(path)} was not removed, because its tasks are still stopping`;
-  throw new ApiError({ code: 'timeout', message, hint: 'try again when they have ended' });
-}
 
 function RemoveDialog({ job }: { job: Job }) {
   const name = nameOf(job);
@@ -30,9 +13,8 @@ function RemoveDialog({ job }: { job: Job }) {
 
   async function remove() {
     const from = location.hash;
-    if (!hasEnded) await stopAndWait(path);
-    const { keeps_volumes } = await del('/v1/jobs/{owner}/{name}', { path });
-    toast(`Removed ${name}${keeps_volumes ? '. Its volumes are kept' : ''}`);
+    const { jobs } = await post('/v1/jobs/{owner}/{name}/remove', { path });
+    toast(`Removed ${name}${jobs.some((removed) => removed.keeps_volumes) ? '. Its volumes are kept' : ''}`);
     if (location.hash === from)
       navigate(job.stack ? link.stack({ ...path, name: job.stack }) : link.page('jobs'));
   }

@@ -1,11 +1,11 @@
-// What the search finds. The input is `[VERB] NAME[/INDEX] [ARGUMENTS]`.
+// What the search finds. The input is `[VERB] NAME[/INDEX] [VALUE]`.
 import type { Schema } from '../api';
 import { PAGES, link } from '../lib/address';
 import { plural } from '../lib/format';
-import { covey, nameOf, wordsOf } from '../lib/names';
+import { type Target, nameOf } from '../lib/names';
 import { NODE_STATES } from '../parts/map';
 import { jobLook } from '../parts/state';
-import { VERBS, stepsOf } from './commands';
+import * as changes from './changes';
 
 type Cell = Schema<'CellSummary'>;
 type Job = Schema<'JobLine'>;
@@ -17,24 +17,52 @@ export interface Known {
   stacks: Schema<'StackSummary'>[];
 }
 
-/** It has one of `href`, `command` and `whatIf`. */
+/** It has one of `href`, `change` and `whatIf`. */
 export interface Result {
   name: string;
   hint: string;
   state?: string;
   href?: string;
-  command?: string;
+  change?: changes.Change;
   whatIf?: string;
   job?: Job;
+  /** The job, task or stack. */
+  target?: Target;
 }
 
 const MAX_RESULTS = 9;
-/** By their last word. The commands without a subject are left out. */
-const CHANGES = new Map(
-  Object.entries(VERBS)
-    .filter(([, verb]) => verb.of !== 'cell')
-    .map(([name, { of }]) => [name.replace(/.* /, ''), { of, words: name.split(' ') }]),
-);
+
+/** `value` is what follows the name. It fills the form of the change. */
+type Verb =
+  | {
+      of: 'job' | 'job or task' | 'job or stack';
+      change(target: Target, value: string, isJob: boolean): changes.Change;
+    }
+  | { of: 'node'; change(node: string, value: string): changes.Change };
+
+const CONTROLS = ['trigger', 'pause', 'resume', 'promote', 'abort'] as const;
+const CHANGES = new Map<string, Verb>([
+  ['scale', { of: 'job', change: changes.scale }],
+  ['restart', { of: 'job or task', change: changes.restart }],
+  ['stop', { of: 'job or task', change: changes.stop }],
+  ['start', { of: 'job or task', change: changes.start }],
+  [
+    'rollback',
+    {
+      of: 'job or stack',
+      change: (target, value, isJob) =>
+        changes.rollBack(target, isJob ? 'job' : 'stack', Number(value) || undefined),
+    },
+  ],
+  ...CONTROLS.map((verb): [string, Verb] => [
+    verb,
+    { of: 'job', change: (job) => changes.control(verb, job) },
+  ]),
+  ['drain', { of: 'node', change: (node) => changes.drain(node) }],
+  ['undrain', { of: 'node', change: changes.undrain }],
+  ['label', { of: 'node', change: changes.label }],
+  ['prune', { of: 'node', change: changes.pruneNode }],
+]);
 const ALL_VERBS = ['why', 'logs', 'whatif', ...CHANGES.keys()];
 
 /** Lower is better: the whole name, its start, a part of it, then its letters in order. */
@@ -61,6 +89,7 @@ function jobPlaces({ jobs }: Known): Result[] {
   return [...new Map(jobs.map((job) => [nameOf(job), job]))].map(([name, job]) => ({
     name,
     job,
+    target: { owner: job.owner, name: job.name },
     state: jobLook(job),
     hint: `job, ${job.ready} of ${job.count} ready`,
     href: link.job(job),
@@ -70,6 +99,7 @@ function jobPlaces({ jobs }: Known): Result[] {
 function stackPlaces({ stacks }: Known): Result[] {
   return stacks.map((stack) => ({
     name: nameOf(stack),
+    target: { owner: stack.owner, name: stack.name },
     state: stack.state,
     hint: `stack, ${plural(stack.jobs.length, 'job')}`,
     href: link.stack(stack),
@@ -82,8 +112,14 @@ function taskPlaces({ job }: Result, typedIndex?: string): Result[] {
   const indexes = typedIndex ? [Number(typedIndex)] : [...Array(MAX_RESULTS).keys()];
   return indexes
     .filter((index) => index < job.count)
-    .map((index) => ({ owner: job.owner, job: job.name, index }))
-    .map((task) => ({ name: nameOf(task), state: 'info', hint: 'task', href: link.task(task) }));
+    .map((index) => ({ owner: job.owner, name: job.name, index }))
+    .map((task) => ({
+      name: nameOf(task),
+      target: task,
+      state: 'info',
+      hint: 'task',
+      href: link.task(task),
+    }));
 }
 
 function nodePlaces({ map }: Known): Result[] {
@@ -124,16 +160,22 @@ function places(known: Known, verb: string, typed: string): Result[] {
 function withVerb(verb: string, place: Result, args: string[]): Result[] {
   const result = { name: [verb, place.name, ...args].join(' '), hint: place.hint };
   if (verb === 'whatif') return [{ ...result, whatIf: place.name }];
-  const change = CHANGES.get(verb);
-  if (!change) return [{ ...place, ...result }];
-  const command = covey(...change.words, place.name, ...args);
-  return stepsOf(command) ? [{ ...result, command }] : [];
+  const known = CHANGES.get(verb);
+  if (!known) return [{ ...place, ...result }];
+  const { target, job } = place;
+  const value = args.join(' ');
+  const suits = target && (target.index === undefined || known.of === 'job or task');
+  const change =
+    known.of === 'node'
+      ? known.change(place.name, value)
+      : suits && known.change(target, value, job !== undefined);
+  // A word that the change has no place for must not be ignored.
+  return change && change.isAllowed && (!value || change.form || verb === 'rollback')
+    ? [{ ...result, change }]
+    : [];
 }
 
-function wordsFromVerb(input: string): string[] {
-  const text = input.replace(/^\s*(covey\s+)?((job|node|report)\s+(?=\S))?/, '');
-  return wordsOf(text.replace('whatif crash', 'whatif'));
-}
+const wordsFromVerb = (input: string) => input.split(/\s+/).filter(Boolean);
 
 /** The part of the input that may be the name of a job. */
 export const jobNameIn = (input: string) =>

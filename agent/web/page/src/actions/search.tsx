@@ -28,10 +28,10 @@ function Search() {
   const results = resultsOf(known, input);
   const selected = Math.min(position, results.length - 1);
 
-  function choose({ href, command, whatIf }: Result) {
+  function choose({ href, change, whatIf }: Result) {
     close();
     if (href) navigate(href);
-    if (command) openChange(command);
+    if (change) openChange(change);
     if (whatIf) showWhatIf(whatIf);
   }
 

@@ -1,22 +1,12 @@
-// Turns the arguments of `covey set` into a JSON merge patch of the job's document.
-import { type Table, isTable, parseValue } from '../lib/toml';
+// Turns new values for dotted keys into a JSON merge patch of the job's document.
+import type { Schema } from '../api';
+import { type Table, isTable, valueText } from '../lib/toml';
 
-export interface Setting {
-  keys: string[];
-  value: unknown;
-}
+export type Setting = Schema<'JobSetting'>;
 
-/** The page sees the values of `env` and `files` hidden, and so must not write them. An `override` has them too. */
-const EXCLUDED_KEYS = ['env', 'files', 'override'];
-
-export function settingOf(argument: string): Setting | null {
-  const found = /^([a-z][a-z_]*(?:\.[a-z][a-z_]*)*)=(.+)$/.exec(argument);
-  // A value in capitals is most likely a placeholder.
-  if (!found || /^[A-Z_]+$/.test(found[2])) return null;
-  const keys = found[1].split('.');
-  const value = parseValue(found[2]);
-  return value === undefined || keys.some((key) => EXCLUDED_KEYS.includes(key)) ? null : { keys, value };
-}
+/** The argument of `covey set`. */
+export const argumentOf = ({ key, value }: Setting) =>
+  `${key}=${typeof value === 'string' ? value : valueText(value)}`;
 
 const fieldOf = (table: unknown, key: string) =>
   isTable(table) && Object.hasOwn(table, key) ? table[key] : undefined;
@@ -36,14 +26,14 @@ function rangeOf(key: string, fixed: unknown): Table {
   return key === 'count' ? { min: fixed, max: fixed } : { max: fixed };
 }
 
-function add(patch: Table, old: unknown, { keys: [key, ...inner], value }: Setting): Table {
+function add(patch: Table, old: unknown, [key, ...inner]: string[], value: unknown): Table {
   const before = fieldOf(old, key);
   if (inner.length === 0) return { ...patch, [key]: replacement(before, value) };
   const begun = fieldOf(patch, key) ?? before;
   const table = isTable(begun) && begun !== before ? begun : rangeOf(key, begun);
-  return { ...patch, [key]: add(table, before, { keys: inner, value }) };
+  return { ...patch, [key]: add(table, before, inner, value) };
 }
 
 export function patchOf(document: unknown, settings: Setting[]): Table {
-  return settings.reduce<Table>((patch, setting) => add(patch, document, setting), {});
+  return settings.reduce<Table>((patch, { key, value }) => add(patch, document, key.split('.'), value), {});
 }

@@ -16,6 +16,8 @@ export interface Options {
   timeoutMs?: number;
   /** Replaces the session's key. */
   key?: string;
+  /** Answers the cell's question with yes. */
+  isConfirmed?: boolean;
 }
 
 /** The input of any route. */
@@ -27,6 +29,9 @@ export interface AnyInput extends Options {
 
 /** The session's bearer key. It is cleared when the agent rejects it. */
 export const bearerKey = new Observable<string | null>(null);
+
+/** A question from the cell that waits for the user. */
+export const question = new Observable<{ text: string; answer(isYes: boolean): void } | null>(null);
 
 /** The last change, if its outcome is unknown. Repeating it uses the same id, so it takes effect once. */
 let undecided: { request: string; id: string; time: number } | null = null;
@@ -71,8 +76,16 @@ async function send(method: string, url: string, input: AnyInput = {}, id?: stri
   const headers = new Headers();
   if (body) headers.set('Content-Type', 'application/json');
   if (id) headers.set('Idempotency-Key', id);
+  if (input.isConfirmed) headers.set('Covey-Confirm', 'yes');
   const response = await request(url, { method, headers, body, signal }, input.key);
   return response.json().catch(unreachable);
+}
+
+async function isConfirmed(text: string): Promise<boolean> {
+  const { promise, resolve } = Promise.withResolvers<boolean>();
+  question.value?.answer(false);
+  question.set({ text, answer: resolve });
+  return promise.finally(() => question.value?.answer === resolve && question.set(null));
 }
 
 async function change(method: string, route: string, input?: AnyInput): Promise<unknown> {
@@ -86,6 +99,10 @@ async function change(method: string, route: string, input?: AnyInput): Promise<
     return await send(method, url, input, id);
   } catch (error) {
     const refusal = refusalOf(error);
+    if (refusal.code === 'unconfirmed') {
+      if (await isConfirmed(refusal.message)) return change(method, route, { ...input, isConfirmed: true });
+      throw new ApiError({ ...refusal, hint: 'nothing was changed' });
+    }
     if (UNDECIDED.includes(refusal.code)) undecided = { request: text, id, time: Date.now() };
     if (refusal.code !== UNREACHABLE.code) throw error;
     throw new ApiError({ ...refusal, hint: 'the request may have arrived; it is safe to try again' });

@@ -7,17 +7,20 @@ export const UNREACHABLE: Refusal = { code: 'no_agent', message: 'the agent is n
 export class ApiError extends Error implements Refusal {
   readonly code: string;
   readonly hint: string | null;
+  override readonly cause: Refusal['cause'];
 
-  constructor({ code, message, hint }: Refusal) {
+  constructor({ code, message, hint, cause }: Refusal) {
     super(message);
     this.code = code;
     this.hint = hint;
+    this.cause = cause;
   }
 }
 
 /** Turns anything that was thrown into plain data that can be shown. */
 export function refusalOf(error: unknown): Refusal {
-  if (error instanceof ApiError) return { code: error.code, message: error.message, hint: error.hint };
+  if (error instanceof ApiError)
+    return { code: error.code, message: error.message, hint: error.hint, cause: error.cause };
   return { code: 'internal', message: error instanceof Error ? error.message : String(error), hint: null };
 }
 

@@ -2,6 +2,13 @@
 import { currentUser } from '../api/session';
 import { type JobName, jobOf } from './address';
 
+/** A job, a task or a stack. */
+export interface Target {
+  owner: string;
+  name: string;
+  index?: number;
+}
+
 /** The name of a stack, job or task. The user's own have no owner in front. */
 export function nameOf(item: JobName & { index?: number | string | null }): string {
   const owner = item.owner === currentUser() ? null : item.owner;

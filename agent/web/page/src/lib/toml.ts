@@ -10,7 +10,7 @@ const keyText = (key: string) => (/^[\w-]+$/.test(key) ? key : JSON.stringify(ke
 const entriesOf = (table: Table) => Object.entries(table).filter(([, value]) => value != null);
 const pairText = ([key, value]: [string, unknown]) => `${keyText(key)} = ${valueText(value)}`;
 
-function valueText(value: unknown): string {
+export function valueText(value: unknown): string {
   if (Array.isArray(value)) return `[${value.map(valueText).join(', ')}]`;
   if (isTable(value)) return `{ ${entriesOf(value).map(pairText).join(', ')} }`;
   return JSON.stringify(value);
@@ -23,22 +23,4 @@ export function toToml(table: Table, path: string[] = []): string {
   const pairs = entries.filter(([, value]) => !isTable(value)).map(pairText);
   const tables = entries.flatMap(([key, value]) => (isTable(value) ? toToml(value, [...path, key]) : []));
   return [[...header, ...pairs].join('\n'), ...tables].join('\n\n');
-}
-
-const STRING_KEY_OR_SIGN = /"(?:[^"\\]|\\.)*"|[\w-]+(?=\s*=)|[=:]|null/g;
-
-function asJson(token: string): string {
-  if (token === ':' || token === 'null') throw new SyntaxError(`TOML has no ${token}`);
-  if (token === '=') return ':';
-  return token.startsWith('"') ? token : `"${token}"`;
-}
-
-/** A value of `covey set`: an inline TOML value, or a bare string. Undefined if it is malformed. */
-export function parseValue(text: string): unknown {
-  if (!/^([[{"']|(true|false|-?[\d.]+)$)/.test(text)) return text;
-  try {
-    return JSON.parse(text.replace(STRING_KEY_OR_SIGN, asJson));
-  } catch {
-    return undefined;
-  }
 }

@@ -122,8 +122,8 @@ export function Obstacles({ task }: { task: Task }) {
   return (
     <section class="reason">
       <h2>Why {nameOf(why)} has no node</h2>
-      {why.obstacles.map(({ text }) => (
-        <p key={text}>{sentence(text)}</p>
+      {why.obstacles.map(({ text, place }) => (
+        <p key={text}>{sentence(place ? `${text}; see ${place}` : text)}</p>
       ))}
       <Fixes fixes={why.fixes} fallbacks={[view('Show the nodes', link.page('nodes'))]} />
     </section>

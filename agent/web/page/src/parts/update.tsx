@@ -1,10 +1,10 @@
 // An open update: its stages with a square for each task, and what can be decided.
 import type { ComponentChildren } from 'preact';
-import { ActionButton } from '../actions';
+import { ActionButton, changes } from '../actions';
+import type { Control } from '../actions/plans';
 import type { Schema } from '../api';
 import { link } from '../lib/address';
 import { ago, capital, duration, grouped, until, withCode } from '../lib/format';
-import { covey, nameOf } from '../lib/names';
 import { Buttons, NameLink, classes } from '../ui';
 import { Glyph } from './state';
 
@@ -86,6 +86,7 @@ function Term({ name, children }: { name: string; children: ComponentChildren })
 }
 
 export function Update({ update }: { update: Progress }) {
+  const job = { owner: update.owner, name: update.job };
   const { unavailable, needs_decision: waits, on_deadline: outcome, gate_series: series } = update;
   const tone = update.state === 'halted' ? 'bad' : waits ? 'wait' : 'soft';
   return (
@@ -128,7 +129,9 @@ export function Update({ update }: { update: Progress }) {
             <ActionButton
               key={verb}
               label={capital(verb)}
-              command={covey(...(verb === 'rollback' ? [] : ['job']), verb, nameOf(update))}
+              change={
+                verb === 'rollback' ? changes.rollBack(job, 'job') : changes.control(verb as Control, job)
+              }
               kind={verb === 'abort' ? 'grave' : waits && i === 0 ? 'main' : undefined}
             />
           ))}

@@ -1,10 +1,10 @@
 // One job: its problems, its update, its tasks, logs, definition and history. Of a deleted job the history remains.
-import { ActionButton } from '../actions';
+import { ActionButton, changes } from '../actions';
 import { RemoveJobButton } from '../actions/remove';
-import { type Schema, mayChange, mayRead, useLive, useSummaryPart } from '../api';
+import { type Schema, mayChange, mayRead, useLive } from '../api';
 import { type ViewProps, link } from '../lib/address';
 import { ago, sentence } from '../lib/format';
-import { covey, nameOf } from '../lib/names';
+import { nameOf } from '../lib/names';
 import { Definition, JobFacts } from '../parts/definition';
 import { Diagnosis, isDiagnosed, useDiagnoses } from '../parts/diagnosis';
 import { EventSection } from '../parts/events';
@@ -23,27 +23,23 @@ import { Buttons, Columns, ErrorText, Note, Placeholder, Section, Tags, Title } 
 type Props = { job: Schema<'JobOverview'> };
 
 const GRAPH_HEIGHT = 150;
+const LIMITS = ['task.cpu', 'task.memory', 'task.disk'].map((key) => ({ key, value: null }));
 
 function ActiveButtons({ job }: Props) {
-  const name = nameOf(job);
+  const target = { owner: job.owner, name: job.name };
   const isRun = scheduleOf(job) !== undefined;
-  const isAmbiguous = useSummaryPart((cell) => cell.stacks.some((stack) => nameOf(stack) === name));
   return (
     <>
-      {job.schedule && <ActionButton command={covey('job', 'trigger', name)} />}
+      {job.schedule && <ActionButton change={changes.control('trigger', target)} />}
       {job.schedule && (
-        <ActionButton command={covey('job', job.schedule.paused ? 'resume' : 'pause', name)} />
+        <ActionButton change={changes.control(job.schedule.paused ? 'resume' : 'pause', target)} />
       )}
-      {!isRun && job.kind !== 'system' && <ActionButton command={covey('scale', name, job.count + 1)} />}
-      {job.scaling?.hold === 'pinned' && (
-        <ActionButton label="Autoscale" command={covey('scale', name, 'auto')} />
-      )}
-      {!isRun && <ActionButton label="Limits" command={covey('set', name)} />}
-      {!job.schedule && job.kind !== 'alloc' && <ActionButton command={covey('restart', name)} />}
-      {job.versions.length > 1 && (
-        <ActionButton command={covey('rollback', isAmbiguous ? `job:${name}` : name)} />
-      )}
-      <ActionButton kind="grave" command={covey('stop', name)} />
+      {!isRun && job.kind !== 'system' && <ActionButton change={changes.scale(target, job.count + 1)} />}
+      {job.scaling?.hold === 'pinned' && <ActionButton change={changes.autoscale(target)} />}
+      {!isRun && <ActionButton label="Limits" change={changes.set(target, LIMITS)} />}
+      {!job.schedule && job.kind !== 'alloc' && <ActionButton change={changes.restart(target)} />}
+      {job.versions.length > 1 && <ActionButton change={changes.rollBack(target, 'job')} />}
+      <ActionButton kind="grave" change={changes.stop(target)} />
     </>
   );
 }
@@ -65,7 +61,7 @@ function JobButtons({ job }: Props) {
         </a>
       )}
       {!isRun && job.kind !== 'alloc' && <RunCommandButton job={{ owner, name }} />}
-      {state === 'stopped' && !isRun && <ActionButton kind="main" command={covey('start', nameOf(job))} />}
+      {state === 'stopped' && !isRun && <ActionButton kind="main" change={changes.start({ owner, name })} />}
       {state !== 'stopped' && state !== 'succeeded' && <ActiveButtons job={job} />}
       <RemoveJobButton job={job} />
     </Buttons>

@@ -1,10 +1,9 @@
 // One node: what it runs, its usage, what its failure would do, and what `covey cell doctor` knows of it.
 import type { ComponentChildren } from 'preact';
-import { ActionButton } from '../actions';
+import { ActionButton, changes } from '../actions';
 import { type Schema, useLive, usePolled, useSummaryPart } from '../api';
 import { type ViewProps, link } from '../lib/address';
 import { MEMORY, ago, amount, sentence, until } from '../lib/format';
-import { covey } from '../lib/names';
 import { EventSection } from '../parts/events';
 import { IfItFailed } from '../parts/forecast';
 import { UsageSection } from '../parts/graph';
@@ -139,11 +138,11 @@ export default function NodeView({ args: [name], query }: ViewProps) {
     <>
       <Title heading={heading} lead={<Lead {...data} />}>
         <Buttons>
-          <ActionButton label="Label" command={covey('node', 'label', name)} />
+          <ActionButton label="Label" change={changes.label(name)} />
           {node.admin === 'active' ? (
-            <ActionButton label="Drain" command={covey('node', 'drain', name)} />
+            <ActionButton change={changes.drain(name)} />
           ) : (
-            <ActionButton label="Undrain" command={covey('node', 'undrain', name)} />
+            <ActionButton change={changes.undrain(name)} />
           )}
         </Buttons>
       </Title>

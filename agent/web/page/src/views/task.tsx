@@ -1,6 +1,6 @@
 // One task: its log, its runs and events, its usage, and the ways to look inside it.
 import type { ComponentChildren } from 'preact';
-import { ActionButton } from '../actions';
+import { ActionButton, changes } from '../actions';
 import { type Schema, mayChange, mayRead, useLive, useSummaryPart } from '../api';
 import { type ViewProps, link } from '../lib/address';
 import { useEvents } from '../lib/events';
@@ -66,16 +66,16 @@ function Siblings({ task, job }: Props) {
 const canBeEntered = ({ task, job }: Props) => task.state === 'running' && job.kind !== 'alloc';
 
 function Actions({ task, job }: Props) {
-  const name = nameOf(task);
+  const target = { owner: task.owner, name: task.job, index: task.index };
   return (
     <Buttons>
       <Siblings task={task} job={job} />
       {canBeEntered({ task, job }) && <TerminalButton task={task} />}
-      {job.kind !== 'alloc' && <ActionButton label="Restart" command={covey('restart', name)} />}
+      {job.kind !== 'alloc' && <ActionButton change={changes.restart(target)} />}
       {task.stopped ? (
-        <ActionButton label="Start" command={covey('start', name)} kind="main" />
+        <ActionButton change={changes.start(target)} kind="main" />
       ) : (
-        <ActionButton label="Stop" command={covey('stop', name)} kind="grave" />
+        <ActionButton change={changes.stop(target)} kind="grave" />
       )}
     </Buttons>
   );

@@ -1,7 +1,7 @@
 // Where CPU and memory go, the bands over time, and who asks for more than they use.
 import '../css/observe.css';
 import type { ComponentChildren } from 'preact';
-import { ActionButton } from '../actions';
+import { ActionButton, changes } from '../actions';
 import { type Schema, usePolled, useSummary } from '../api';
 import { type ViewProps, link } from '../lib/address';
 import {
@@ -15,7 +15,7 @@ import {
   shortAmount,
   sum,
 } from '../lib/format';
-import { covey, nameOf } from '../lib/names';
+import { nameOf } from '../lib/names';
 import { RangeChips, UsageGraphs, type Range, useRange, useSeries } from '../parts/graph';
 import { Meter } from '../parts/state';
 import { CutNote } from '../parts/tables';
@@ -96,7 +96,10 @@ function BandSection({ counts }: { counts: Schema<'JobCounts'>['bands'] }) {
 }
 
 const newLimits = (advice: Advice) =>
-  RESOURCES.filter(({ name }) => advice[name].set).map(({ name }) => `task.${name}=${advice[name].set}`);
+  RESOURCES.filter(({ name }) => advice[name].set).map(({ name }) => ({
+    key: `task.${name}`,
+    value: advice[name].set,
+  }));
 
 function advised(resource: Resource, advice: Advice, tasks: number): ComponentChildren {
   const limit = advice[resource.name];
@@ -111,7 +114,13 @@ function ApplyButton({ advice }: { advice: Advice }) {
   const limits = newLimits(advice);
   if (limits.length === 0) return null;
   const remark = 'change the job file too, or the next `covey run` restores its limits';
-  return <ActionButton label="Apply" command={covey('set', nameOf(advice), ...limits)} remark={remark} />;
+  return (
+    <ActionButton
+      label="Apply"
+      change={changes.set({ owner: advice.owner, name: advice.job }, limits)}
+      remark={remark}
+    />
+  );
 }
 
 function keyOf(item: Item): string {

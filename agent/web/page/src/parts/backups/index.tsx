@@ -34,8 +34,7 @@ export function useBackups(task: TaskPath | null) {
 }
 
 /** Only admins may ask for the store itself. */
-export const lacksStore = (error?: Refusal) =>
-  error?.code === 'not_found' && error.message.includes('no store');
+export const lacksStore = (error?: Refusal) => error?.cause?.key === 'store';
 
 export function NoStore() {
   return (
@@ -155,7 +154,7 @@ export function Backups({ task, withCommands }: { task: TaskPath; withCommands?:
   const backups = data?.items ?? [];
   return (
     <div class="backups">
-      <RestoreNotice task={task} />
+      {withCommands && <RestoreNotice task={task} />}
       {mayChange(task.owner) && <BackUpNow task={task} />}
       {(error || !data) && <Placeholder error={error} rows={3} />}
       {data &&

@@ -70,8 +70,8 @@ async function confirmingDeletion(name: string, send: (deletesPreviews: boolean)
   try {
     await send(false);
   } catch (error) {
-    const { code, message, hint } = refusalOf(error);
-    if (code !== 'conflict' || !hint?.includes('delete_previews')) throw error;
+    const { message, cause } = refusalOf(error);
+    if (cause?.key !== 'delete_previews') throw error;
     openDialog(
       <ConfirmByName name={name} title="Delete previews" submit="Delete and save" onSubmit={() => send(true)}>
         <p>{sentence(message)}</p>

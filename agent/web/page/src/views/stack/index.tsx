@@ -3,6 +3,7 @@ import type { ComponentChildren } from 'preact';
 import { mayChange, mayRead, useLive } from '../../api';
 import { type ViewProps, link } from '../../lib/address';
 import { nameOf } from '../../lib/names';
+import { OperationNotice } from '../../parts/operations';
 import { Empty, ErrorBoundary, ErrorNote, ErrorText, Note, Placeholder, Tabs, lazy } from '../../ui';
 import { Heading } from './heading';
 import { Logs } from './logs';
@@ -84,6 +85,9 @@ export default function StackView({ args: [owner, name, tabName] }: ViewProps) {
     <div class="stack-view">
       <Heading stack={stack} />
       {error?.code !== 'no_agent' && <ErrorNote error={error} />}
+      {stack.operations?.map((operation) => (
+        <OperationNotice key={operation.id} operation={operation} />
+      ))}
       <Tabs label="Parts of the stack" tabs={tabs} />
       <ErrorBoundary key={tabName}>
         {current ? current.draw(stack) : <Note>This part does not exist, or you may not use it.</Note>}

@@ -1,10 +1,9 @@
 // The services of a stack. Each row opens to show its tasks and its actions.
 import { useState } from 'preact/hooks';
-import { openChange } from '../../actions';
+import { openChange, changes } from '../../actions';
 import { mayChange } from '../../api';
 import { link } from '../../lib/address';
 import { RESOURCES, ago, grouped, plural, sentence, sum } from '../../lib/format';
-import { covey, nameOf } from '../../lib/names';
 import { RunCommandButton } from '../../parts/one-off';
 import { Glyph, StateWord, Strip, UsageGauge, jobLook, toneOf } from '../../parts/state';
 import { TerminalButton } from '../../parts/terminal';
@@ -47,8 +46,9 @@ function Tasks({ service }: { service: Service }) {
 function Changes({ service }: { service: Service }) {
   const running = service.tasks.find((task) => task.state === 'running');
   const isActive = !hasEnded(service);
-  const change = (label: string, verb: string, ...args: number[]) => (
-    <Button key={verb} onClick={() => openChange(covey(verb, nameOf(service), ...args))}>
+  const job = pathTo(service);
+  const button = (label: string, change: changes.Change) => (
+    <Button key={label} onClick={() => openChange(change)}>
       {label}
     </Button>
   );
@@ -58,10 +58,10 @@ function Changes({ service }: { service: Service }) {
         <TerminalButton task={{ owner: service.owner, job: service.name, index: running.index }} />
       )}
       <RunCommandButton job={pathTo(service)} />
-      {isActive && service.kind === 'service' && change('Scale', 'scale', service.count)}
-      {service.state !== 'stopped' && change(isActive ? 'Restart' : 'Run again', 'restart')}
-      {isActive && change('Stop', 'stop')}
-      {service.state === 'stopped' && change('Start', 'start')}
+      {isActive && service.kind === 'service' && button('Scale', changes.scale(job, service.count))}
+      {service.state !== 'stopped' && button(isActive ? 'Restart' : 'Run again', changes.restart(job))}
+      {isActive && button('Stop', changes.stop(job))}
+      {service.state === 'stopped' && button('Start', changes.start(job))}
     </>
   );
 }

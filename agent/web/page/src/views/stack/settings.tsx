@@ -131,14 +131,16 @@ function Remove({ stack, volumes }: { stack: Stack; volumes: boolean }) {
       onSubmit={send}
     >
       <p>
-        This stops and removes <code>{stack.services.map(({ service }) => service).join(', ')}</code>, with
-        the stack's releases and Compose files.
+        This stops and removes <code>{stack.services.map(({ service }) => service).join(', ')}</code>.
       </p>
       {volumes ? (
-        <p class="bad">The stack's volumes and variables are deleted too. This cannot be undone.</p>
+        <p class="bad">
+          The stack's volumes are deleted too, unless they are external. This cannot be undone.
+        </p>
       ) : (
         <p>
-          If the stack has volumes, they stay, and so do its variables. A new stack of this name uses them.
+          If the stack has volumes, they stay, and so do its variables, secrets and releases. A new stack of
+          this name uses them.
         </p>
       )}
     </ConfirmByName>
