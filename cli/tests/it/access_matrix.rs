@@ -68,6 +68,14 @@ const CALLS: &str = r#"
 {"jobs": {"start": {JOB, "index": 0}}}
 {"jobs": {"start_all": {"owner": "ann", "names": ["none"]}}}
 {"jobs": {"stop": {JOB}}}
+{"operations": {"stop_stack": {"stack": {"owner": "ann", "name": "none"}}}}
+{"operations": {"start_stack": {"stack": {"owner": "ann", "name": "none"}}}}
+{"operations": {"restart_stack": {"stack": {"owner": "ann", "name": "none"}}}}
+{"operations": {"remove_jobs": {"owner": "ann", "names": ["none"], "volumes": false}}}
+{"operations": {"plan_removal": {"owner": "ann", "names": ["none"]}}}
+{"operations": {"restore_all": {"owner": "ann", "tasks": [{"job": "none", "index": 0}]}}}
+{"operations": {"begin_restore": {"owner": "ann", "fills": []}}}
+{"operations": {"list_operations": {"owner": "ann"}}}
 {"jobs": {"trigger": {JOB}}}
 {"jobs": {"delete_job": {JOB}}}
 {"jobs": {"restart": {JOB}}}
@@ -356,9 +364,10 @@ const ENTER_DIRECTLY: &str =
 const ENTER_BY_COMMAND: &str =
     "RunAll Stop Restart Scale UnpinCount DeleteJob Trigger ControlUpdate SetSecret RemoveSecret
     ForgetVolumes StartEmpty RenameVolumes Start StartAll SetMirrorTarget PromoteCopy ChangeStack RollBackStack
-    BeginCopy RenewCopy RemoveCopy FollowStack UnfollowStack";
+    BeginCopy RenewCopy RemoveCopy FollowStack UnfollowStack StopStack StartStack RestartStack RemoveJobs BeginRestore";
 /// Calls that are no way into a job. An image name is private to its user, and a job keeps the digest that it was
 /// submitted with. `CopyStack` enters its original through `BeginCopy`, and `StartBuild` its job through `RunAll`.
+/// `RestoreAll` checks each of its tasks, and then enters them through `BeginRestore`.
 const STAY_OUTSIDE: &str = "ShowCaller CreateLink SignIn SignOut ListBrowsers
     ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
@@ -367,7 +376,8 @@ const STAY_OUTSIDE: &str = "ShowCaller CreateLink SignIn SignOut ListBrowsers
     ShowStack ListReleases ShowSource PlanStack ListVariables CopyStack StartBuild ShowFollowing ReportFollowing
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
     ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains
-    ShowPropagation ShowTraffic ReadAccessLog ShowMirror ListTokens CreateApiToken RemoveToken";
+    ShowPropagation ShowTraffic ReadAccessLog ShowMirror ListTokens CreateApiToken RemoveToken
+    PlanRemoval RestoreAll ListOperations";
 
 #[test]
 fn every_call_of_a_user_declares_whether_it_is_a_way_into_a_job() {

@@ -94,8 +94,6 @@ fn a_backup_is_restored_into_another_job_only_if_names_and_rights_allow_it() {
     job("fresh", "data");
     assert_eq!(ok(&node, "exec fresh/0 -- /busybox cat /data/row"), "saved");
     refused(&node, "volume restore db/0 --into two --replace", "the names of the volumes differ");
-    refused(&node, "volume restore db/0 --into other --replace", "uses the volumes of root/other/0");
-    ok(&node, "stop other/0");
     refused(&node, "volume restore db/0 --into other", "--replace");
     assert_eq!(read("root/other/0/files/row"), "own");
     ok(&node, "volume restore db/0 --into other --replace");
@@ -183,10 +181,11 @@ fn files_of_a_backup_are_fetched_while_the_task_runs_and_a_job_is_restored_whole
 
     ok(&node, "stop db/0");
     refused(&node, "volume restore db/0/data --replace", "including log");
-    refused(&node, "volume restore db --replace", "nothing was restored");
+    ok(&node, "scale db 3");
+    node.until("db/2", |task| task["state"] == "running");
+    refused(&node, "volume restore db --replace", "no backup");
     assert_eq!(fs::read_to_string(uploads.join("note")).unwrap(), "new");
-    ok(&node, "stop db");
-    ok(&node, "volume restore db --replace");
+    ok(&node, "volume restore db/0 --replace");
     assert_eq!(fs::read_to_string(uploads.join("note")).unwrap(), "old");
 }
 
@@ -241,7 +240,6 @@ fn a_running_task_is_backed_up_to_s3_and_restored_and_restic_reads_the_backup() 
 
     let id = &made[1]["id"].as_str().unwrap()[..8];
     let volumes = node.dir.path().join("data/volumes/root/db/0");
-    refused(&node, "volume restore db/0 --replace", "uses the volumes of root/db/0");
     ok(&node, "stop db/0");
     refused(&node, "volume restore db/0", "--replace");
     refused(&node, "volume restore db/0 ffffffffff --replace", "no backup");

@@ -36,6 +36,7 @@ fn respond(jobs: &[Value], call: &Call) -> Vec<Step> {
     let document = match call.metadata().name {
         "ListJobs" => json!({"items": jobs}),
         "ShowJob" => json!({"state": "stopped"}),
+        "ListOperations" => json!({"items": [{"state": "done"}]}),
         "StartAll" => json!({"items": [{"changed": true}]}),
         _ => json!({"changed": true}),
     };
@@ -59,7 +60,7 @@ fn a_job_file_stands_for_its_job() {
     let done = fake.covey(&["stop", "db", &missing]);
     assert!(done.code == Some(1) && done.err.contains("no job of"), "{done:?}");
     succeed(&fake, &["rm", &fake.file("site.toml", "name = 'web'\ntask.image = 'hello:1'")]);
-    assert_eq!(changes(&fake), ["Stop web", "DeleteJob web"]);
+    assert_eq!(changes(&fake), ["RemoveJobs"]);
 }
 
 #[test]
@@ -68,7 +69,7 @@ fn a_compose_file_stands_for_its_whole_stack() {
     let fake = cell(vec![other, job("shop-db", "running"), job("shop-web", "running")]);
     let file = fake.file("COMPOSE.YAML", "name: shop\nservices:\n  web:\n    image: hello:1\n");
     succeed(&fake, &["stop", &file]);
-    assert_eq!(changes(&fake), ["Stop shop-db", "Stop shop-web"]);
+    assert_eq!(changes(&fake), ["StopStack"]);
 }
 
 #[test]
@@ -87,36 +88,23 @@ fn a_selector_removes_only_the_ended_runs_of_an_active_schedule() {
 }
 
 #[test]
-fn a_pruned_job_starts_by_its_name_but_not_with_its_stack() {
-    let mut old = job("old", "stopped");
-    old["pruned"] = json!(true);
-    let fake = cell(vec![old, job("web", "stopped")]);
-    assert!(succeed(&fake, &["start", "shop"]).err.contains("old stays stopped"));
-    assert_eq!(json!(fake.calls().last())["jobs"]["start_all"]["names"], json!(["web"]));
-    assert_eq!(succeed(&fake, &["start", "old"]).out, "old is starting\n");
-}
-
-#[test]
-fn a_dependency_stops_last_and_even_after_an_interrupt() {
+fn an_interrupt_leaves_a_stop_to_the_cell() {
     let (sender, shown) = mpsc::channel();
     let fake = FakeAgent::new(move |_, call| {
-        if describe(call) != "ShowJob web" {
+        if describe(call) != "ListOperations" {
             return respond(&[job("db", "running"), job("web", "running")], call);
         }
         sender.send(()).unwrap();
-        let web = json!({"document": {"depends_on": {"db": "ready"}}, "tasks": [{"state": "stopping"}]});
-        vec![item(web), end()]
+        vec![item(json!({"items": [{"state": "stopping", "has_stages_left": true}]})), end()]
     });
     let child = fake.spawn(&["stop", "shop"]);
-    // The first request reads the dependencies, and the others wait for the task.
-    for _ in 0..3 {
+    for _ in 0..2 {
         shown.recv_timeout(Duration::from_secs(120)).unwrap();
     }
-    assert_eq!(changes(&fake), ["Stop web"]);
     kill(Pid::from_raw(child.id() as i32), Signal::SIGINT).unwrap();
     let done = Finished::of(child.wait_with_output().unwrap());
-    assert!(done.code == Some(1) && done.err.contains("stopped at once"), "{done:?}");
-    assert_eq!(changes(&fake), ["Stop web", "Stop db"]);
+    assert!(done.code != Some(0) && done.err.contains("the cell finishes"), "{done:?}");
+    assert_eq!(changes(&fake), ["StopStack"]);
 }
 
 #[test]

@@ -104,25 +104,6 @@ secrets: { key: { file: absent.key } }";
 }
 
 #[test]
-fn a_service_starts_with_its_stopped_dependencies() {
-    let fake = FakeAgent::new(|_, call| {
-        let mut jobs = ["shop-web", "shop-api", "shop-db", "shop-other"].map(|name| job(name, "stopped"));
-        jobs[0]["document"] = json!({"depends_on": {"shop-api": "started"}});
-        jobs[1]["document"] = json!({"depends_on": {"shop-db": "ready"}});
-        jobs[1]["state"] = json!("running");
-        let is_named = |job: &&Value| json!(call).to_string().contains(&job["name"].to_string());
-        let document = match call.metadata().name {
-            "ListJobs" => json!({"items": jobs}),
-            "ShowJob" => json!(jobs.iter().find(is_named)),
-            _ => json!({"items": [{"changed": true}, {"changed": true}]}),
-        };
-        vec![item(document), end()]
-    });
-    fake.file("compose.yaml", "{name: shop, services: {web: {image: a}}}");
-    assert_eq!(in_folder(&fake, "start web").out, "shop-web is starting\nshop-db is starting\n");
-}
-
-#[test]
 fn a_one_off_task_gets_variables_from_the_client_the_project_and_files() {
     let fake = empty_cell();
     fake.file("compose.yaml", "{name: shop, services: {web: {image: a}}}");

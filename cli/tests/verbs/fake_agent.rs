@@ -39,7 +39,7 @@ pub(crate) fn end() -> Step {
 
 pub(crate) fn refuse(code: ErrorCode, message: &str, hint: Option<&str>) -> Step {
     let hint = hint.map(str::to_owned);
-    Step::Say(Reply::Error(Refusal { code, message: message.to_owned(), hint }))
+    Step::Say(Reply::Error(Refusal { code, message: message.to_owned(), hint, cause: None }))
 }
 
 pub(crate) struct FakeAgent {

@@ -46,7 +46,8 @@ fn each_verb_sends_its_request_and_prints_the_document_unchanged() {
             (Some(0), format!("{answer}\n"), ""),
             "{args:?}"
         );
-        assert_eq!(fake.calls()[n], call);
+        let mut sent = fake.calls().into_iter().filter(|call| call.metadata().name != "ListOperations");
+        assert_eq!(sent.nth(n), Some(call));
     }
 }
 

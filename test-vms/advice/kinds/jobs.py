@@ -757,6 +757,25 @@ def may_finish(cell):
     ends(cell, problem, "succeeded")
 
 
+@cause("one_off_runs", "A drain waits for a one-off command, which cannot start again elsewhere.", "Wait, or give the drain a `--deadline`.")
+def one_off_runs(cell):
+    start(cell, job("work", BATCH + "one_off = true\nretries = 0", gate(cell), command=UNTIL_GATE))
+    cell.covey("node drain h1")
+    problem = why(cell, "work", r"it is a one-off command, and the drain has no deadline")
+    open_gate(cell)
+    ends(cell, problem, "succeeded")
+
+
+@kind("operation", cause="The cell is stopping, removing or restoring something.", fix="Wait. If it is stuck, `covey why JOB` says why.")
+def operation(cell):
+    start(cell, job("web", 'stack = "shop"', gate(cell) + 'grace = "5m"', command=STOPS_AT_GATE))
+    cell.covey("stop shop")
+    problem = cell.expect(r"root is stopping")
+    cell.follow(problem, "covey why")
+    open_gate(cell)
+    cell.expect_gone(problem)
+
+
 # Drains.
 
 

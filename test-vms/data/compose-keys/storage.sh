@@ -15,6 +15,7 @@ observe 'tmpfs' inside app 'grep "/short tmpfs .*size=1024k" /proc/mounts'
 observe 'volumes[].type volumes[].tmpfs.size' inside app 'grep "/long tmpfs .*size=2048k" /proc/mounts'
 observe 'volumes[].source volumes[].target' inside app 'touch /data/file /created/file && test -e /view/file'
 observe 'volumes[].volume.subpath' inside app 'touch /part/inner && test -e /data/part/inner'
+observe 'volumes[].volume.nocopy' inside app 'touch /seeded/own && test ! -e /seeded/file'
 observe 'volumes[].read_only' inside app 'touch /view/file 2>&1 | grep Read-only'
 observe 'volumes[].bind.create_host_path' test -e /srv/created/file
 echo edited > text

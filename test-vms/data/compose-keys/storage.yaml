@@ -11,6 +11,7 @@ services:
       - { type: bind, source: /srv/created, target: /created, bind: { create_host_path: true } }
       - { type: tmpfs, target: /long, tmpfs: { size: 2m } }
       - { type: volume, source: data, target: /part, volume: { subpath: part } }
+      - { type: volume, source: empty, target: /seeded, volume: { nocopy: true } }
       - bound:/bound
       - legacy:/legacy
       - ${BASE:-$PWD}/text:/sent
@@ -18,6 +19,7 @@ services:
     configs: [{ source: stored, target: /renamed, uid: "3", gid: "4", mode: 0640 }, variable, inline]
 volumes:
   data: { name: "data_${BRANCH:-main}" }
+  empty: {}
   legacy: { external: { name: "legacy_${BRANCH:-main}" } }
   bound: { driver_opts: { type: none, o: bind, device: /srv/bound } }
 secrets:

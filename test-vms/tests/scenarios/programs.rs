@@ -4,6 +4,7 @@
 mod apps;
 mod dask;
 pub(super) mod etcd;
+mod killed_clients;
 mod mpi;
 mod postgres;
 mod redis;

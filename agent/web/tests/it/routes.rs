@@ -15,6 +15,8 @@ const WITHOUT_ROUTE: &[&str] = &[
     "ReportFollowing",
     "CopyStack",
     "BeginCopy",
+    "BeginRestore",
+    "PlanRemoval",
     "RenewCopy",
     "RemoveCopy",
     "CopyOut",

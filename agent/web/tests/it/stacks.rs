@@ -8,20 +8,11 @@ use crate::support::{FULL, Site};
 
 const REMOVE: &str = "POST /v1/stacks/-/shop/remove\nIdempotency-Key: 1";
 
-/// A stack with a stopped cache, a completed step and a volume, beside another owner's stack of the same name.
+/// A cell in which each operation is done at once.
 async fn shop() -> Site {
     let site = Site::start(FULL).await;
-    let job = |owner, name, state| json!({"owner": owner, "name": name, "state": state, "labels": {"stack": "shop"}});
-    let jobs =
-        [job("ann", "cache", "stopped"), job("ann", "migrate", "succeeded"), job("bob", "web", "running")];
-    respond(&site, "ListJobs", json!({"items": jobs}));
-    respond(&site, "ShowJob", json!({"state": "stopped"}));
-    respond(&site, "ListVolumes", json!({"items": [volume("ann", "alive"), volume("bob", "alive")]}));
+    respond(&site, "ListOperations", json!({"items": [{"state": "done", "notes": ["the secret stays"]}]}));
     site
-}
-
-fn volume(owner: &str, state: &str) -> Value {
-    json!({"owner": owner, "job": "cache", "names": ["data"], "node": "n1", "state": state, "stack": "shop"})
 }
 
 fn respond(site: &Site, call: &'static str, response: Value) {
@@ -37,29 +28,21 @@ fn changes(site: &Site) -> Vec<&'static str> {
 }
 
 #[tokio::test]
-async fn volumes_are_deleted_last_and_only_on_request() {
+async fn a_removal_is_one_call_and_deletes_volumes_only_on_request() {
     let site = shop().await;
-    assert_eq!(site.status(REMOVE).await, 200);
-    assert_eq!(changes(&site), ["Stop", "Stop", "DeleteJob", "DeleteJob"]);
-    assert_eq!(site.send(REMOVE, r#"{"volumes": true}"#).await.status, 200);
-    assert_eq!(changes(&site), ["Stop", "Stop", "DeleteJob", "DeleteJob", "RemoveVolumes"]);
+    for (body, volumes) in [("{}", false), (r#"{"volumes": true}"#, true)] {
+        assert_eq!(site.send(REMOVE, body).await.json().await["notes"], json!(["the secret stays"]));
+        assert_eq!(site.calls()[0]["operations"]["remove_jobs"]["volumes"] == true, volumes);
+        assert_eq!(changes(&site), ["RemoveJobs"]);
+    }
 }
 
 #[tokio::test]
-async fn a_removal_that_cannot_be_completed_changes_nothing() {
+async fn a_removal_that_is_stuck_is_an_error() {
     let site = shop().await;
-    respond(&site, "ListVolumes", json!({"items": [volume("ann", "gone")]}));
-    assert_eq!(site.send(REMOVE, r#"{"volumes": true}"#).await.status, 503);
-    respond(&site, "ShowFollowing", json!({"following": {}}));
-    assert_eq!(site.status(REMOVE).await, 409);
-    assert!(changes(&site).is_empty());
-}
-
-#[tokio::test]
-async fn starting_a_stack_does_not_repeat_its_steps() {
-    let site = shop().await;
-    site.status("POST /v1/stacks/-/shop/start").await;
-    assert_eq!(site.calls().last().unwrap()["jobs"]["start_all"]["names"], json!(["cache"]));
+    let stuck = json!({"state": "changing_data", "trouble": "n1 is gone"});
+    respond(&site, "ListOperations", json!({"items": [stuck]}));
+    assert_eq!(site.status(REMOVE).await, 422);
 }
 
 #[tokio::test]

@@ -66,3 +66,20 @@ fn an_external_volume_is_refused_until_it_exists() {
         assert!(said.starts_with("Some(0)"), "{said}");
     }
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_removal_with_volumes_spares_one_that_has_become_external() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let data = node.dir.path().join("data/volumes/root/shop-db/0/data/checked");
+    let remove = || text(&node.covey(&["rm", "--force", "--volumes", "--yes", "shop"]));
+    for (volume, stays) in [("{ external: true }", true), ("{}", false)] {
+        for volume in ["{}", volume] {
+            let said = up(&node, "100ms", volume, &[]);
+            assert!(said.starts_with("Some(0)"), "{said}");
+        }
+        let said = remove();
+        assert!(said.starts_with("Some(0)") && said.contains("external") == stays, "{said}");
+        assert_eq!(data.exists(), stays);
+    }
+}

@@ -2,6 +2,7 @@
 
 mod copies;
 pub(crate) mod following;
+mod operations;
 mod tags;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -670,7 +671,7 @@ fn the_variables_of_a_removed_stack_stay_for_as_long_as_its_volumes() {
             shop.apply(Command::Delete { job: key(name) }).unwrap();
         }
         if has_volume {
-            assert_eq!((shop.secret(&variables), shop.stack().releases.len()), (Some("a"), 0));
+            assert_eq!((shop.secret(&variables), shop.stack().releases[0].number), (Some("a"), 1));
             let deleted = VolumeStep::Deleted { key: volume.clone(), node: NodeId(2), names: names(&["db"]) };
             shop.0.entry(Command::Volumes(deleted));
         }

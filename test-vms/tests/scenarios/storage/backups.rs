@@ -59,7 +59,7 @@ fn a_volume_moves_and_outlives_its_node() {
     });
     let empty = cell.wait_running(via, "db", 1, &rest).remove(&0).unwrap().node;
     wait_log(&empty, &empty);
-    assert!(cell.refused(via, &["volume", "restore", "db/0", "--replace"]).contains("covey stop root/db/0"));
+    assert!(cell.refused(via, &["volume", "restore", "db/0"]).contains("--replace"));
     covey("stop db/0");
     let other = rest.iter().find(|node| **node != empty).unwrap();
     covey(&format!("volume restore db/0 --replace --on {other}"));

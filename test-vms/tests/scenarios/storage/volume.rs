@@ -51,7 +51,10 @@ fn a_task_stays_with_its_volume() {
     for view in ["jobs", "why", "why db", "doctor"] {
         cell.wait(&format!("`{view}` reports the wait"), || {
             let text = cell.run_script(&placer, &format!("covey {view} --json || true"));
-            let has_ways_out = view == "jobs" || text.contains("covey volume start-empty root/db/0");
+            let has_ways_out = view == "jobs"
+                || ["covey volume start-empty root/db/0", "covey volume start-empty db/0"]
+                    .iter()
+                    .any(|way| text.contains(way));
             if text.contains(&cause) && has_ways_out { Ok(()) } else { Err(text) }
         });
     }

@@ -59,7 +59,9 @@ fn the_first_host_key_stays_and_only_a_good_commit_ends_a_failure() {
         assert_eq!(following.host_key.as_deref(), Some("first"));
     }
     let tried = |outcome| Report::Tried(Tried { commit: "a".into(), outcome });
-    assert!(report(tried(Attempt::Failed { text: "no".into() })).failed.is_some());
+    assert!(
+        report(tried(Attempt::Failed { text: "no".into(), missing_variables: Vec::new() })).failed.is_some()
+    );
     assert!(report(tried(Attempt::Running)).failed.is_some());
     assert!(report(tried(Attempt::Released { kept_changes: Vec::new() })).failed.is_none());
 }
