@@ -22,7 +22,7 @@ use oci_image::{
 };
 use tokio::{
     task::spawn_blocking,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 use wire::images::{ImageRequest, ImageResponse};
 
@@ -87,8 +87,14 @@ pub async fn collect_garbage(images: Images, policy: GcPolicy, ended_runs: impl 
     let mut is_full = false;
     let mut changed = images.changed();
     loop {
-        // A few releases in a row can fill the disk within one interval.
-        let _ = timeout(every.min(DISK_CHECK_INTERVAL), changed.changed()).await;
+        // A few releases in a row can fill the disk within one interval, and each lets go of an older image.
+        let cell = &images.inner.cell;
+        let stacks = cell.state().stacks.clone();
+        tokio::select! {
+            _ = changed.changed() => {}
+            () = cell.wait_until(|| !cell.state().stacks.changes_since(&stacks).is_empty()), if is_full => {}
+            () = sleep(every.min(DISK_CHECK_INTERVAL)) => {}
+        }
         sleep(MIN_CHECK_INTERVAL).await;
         images.inner.pushed.expire(RESUME_TIMEOUT);
         if images.inner.cell.state().cell.is_none() {

@@ -485,16 +485,23 @@ impl JobRecord {
 
     /// Returns the pinned images that the job's tasks need now or would need after a rollback, each after its name.
     pub fn needed_images(&self) -> impl Iterator<Item = (&String, &String)> {
-        let needed = self.needed_versions();
+        let mut needed = self.versions_that_may_run();
+        // Only a service with data returns to the version that was ready on it (PROTOCOL no-downgrade).
+        needed.extend(self.ready_version.filter(|_| self.job().is_ok_and(|job| job.keeps_data())));
         let versions = self.versions.iter().filter(move |record| needed.contains(&record.version));
         self.images.iter().chain(versions.flat_map(|record| record.images.iter()))
     }
 
-    /// The versions that must stay stored: the present one, those of the update, and the last one that passed.
+    /// The versions that must stay stored.
     pub(crate) fn needed_versions(&self) -> Vec<Version> {
+        self.versions_that_may_run().into_iter().chain(self.ready_version).collect()
+    }
+
+    /// The present version, those of the update, and the last one that passed.
+    fn versions_that_may_run(&self) -> Vec<Version> {
         let update = self.update.iter().flat_map(|update| [update.from, update.to]);
         let passed = self.versions.iter().rev().find(|record| record.passed).map(|record| record.version);
-        update.chain(passed).chain(self.ready_version).chain([self.version]).collect()
+        update.chain(passed).chain([self.version]).collect()
     }
 }
 
