@@ -262,7 +262,10 @@ async fn back_up(backups: &Backups, index: &VolumeKey) -> Result<bool, Refusal> 
         Err(why) => return Err(why),
     };
     // If a command has claimed the same volumes, this attempt is skipped and does not count as a failure.
-    if is_newest && let Ok(claim) = backups.claim(&step::repository(index)) {
+    if is_newest
+        && !backups.cell.state().is_being_restored(index)
+        && let Ok(claim) = backups.claim(&step::repository(index))
+    {
         step::run_claimed(backups, claim, index.clone(), Step::Save, None).await?;
     }
     Ok(is_newest)

@@ -80,6 +80,10 @@ pub(super) async fn run_claimed(
     step: Step,
     by: Option<Principal>,
 ) -> Result<BackupResponse, Refusal> {
+    // The data that a restore discards must not become the newest backup.
+    if matches!(step, Step::Save) {
+        backups.cell.state().check_volumes_are_free(&index.job)?;
+    }
     let span = debug_span!("backup", volume = %index, user = by.as_ref().map(|user| user.0.as_str()));
     let run_step = |backups: Arc<Backups>, cancel: Cancel| async move {
         tracing::debug!("the step begins");
