@@ -343,6 +343,9 @@ impl JobRecord {
 
     /// Tells a user how to repeat the job once it has ended. `covey up` does not repeat a step that has succeeded.
     pub fn how_to_run_again(&self, key: &JobKey) -> String {
+        if self.stays_startable() && !self.runs_once() {
+            return format!("`covey start {key}` starts it again");
+        }
         let stack = self.stored().stack().filter(|_| self.origin().is_some_and(crate::Origin::is_compose));
         match stack.and_then(|stack| key.name.strip_prefix(stack)?.strip_prefix('-')) {
             Some(service) => format!("`covey run {service}` in the folder of its Compose file runs it again"),

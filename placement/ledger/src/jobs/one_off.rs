@@ -35,7 +35,10 @@ impl Ledger {
         let Some(key) = self.update_index().by_uid.get(&uid).cloned() else { return UNCHANGED };
         let Some(record) = self.job_mut(&key).filter(|record| !record.is_ended()) else { return UNCHANGED };
         match (step, record.claimed_by) {
-            (OneOffStep::Claim(activation), None) => record.claimed_by = Some(*activation),
+            (OneOffStep::Claim(activation), None) => {
+                record.claimed_by = Some(*activation);
+                self.note_one_off_image(&key, at.ms);
+            }
             (OneOffStep::Lose(why), Some(_)) => {
                 record.fail(at, &BatchFailure::Interrupted { why: why.clone() })
             }

@@ -87,7 +87,7 @@ pub enum BatchFailure {
     #[display("the gang has no retries left: {last}")]
     Gang { last: Box<GangEnd> },
     /// A one-off command has left its node without a result.
-    #[display("it was interrupted, and is not started again, because it may have run: {why}")]
+    #[display("the command was interrupted, and is not started again, because it may have run: {why}")]
     Interrupted { why: String },
 }
 

@@ -7,6 +7,7 @@
 //! | a restore | everything but stopping whole jobs | a restore or a removal, once it is stuck |
 
 use model::{error::Refusal, ids::JobKey, job::document::StoredJob};
+use serde_json::Value;
 
 use super::{Operation, OperationId, OperationState, Work};
 use crate::{
@@ -20,19 +21,29 @@ use crate::{
 struct Subjects {
     jobs: Vec<JobKey>,
     stacks: Vec<JobKey>,
+    /// The jobs whose volumes a one-off command would mount.
+    lenders: Vec<JobKey>,
     /// Whether the command makes tasks of the jobs run.
     starts: bool,
 }
 
 impl Subjects {
     fn of(command: &Command) -> Subjects {
-        let of_job = |job: &JobKey, starts| Subjects { jobs: vec![job.clone()], stacks: Vec::new(), starts };
+        let of_job =
+            |job: &JobKey, starts| Subjects { jobs: vec![job.clone()], starts, ..Subjects::default() };
         let of_stack = |stack: JobKey| Subjects { stacks: vec![stack], ..Subjects::default() };
         match command {
             Command::Submit(new) => {
                 let stack_of =
                     |(job, document): (&JobKey, _)| Some(job.sibling(StoredJob::new(document).stack()?));
+                let lender_of = |(job, document): (&JobKey, &Value)| {
+                    let name = document["task"]["volumes_of"]
+                        .as_str()
+                        .filter(|_| StoredJob::new(document).is_one_off())?;
+                    Some(job.sibling(name))
+                };
                 Subjects {
+                    lenders: new.documents().into_iter().filter_map(lender_of).collect(),
                     jobs: new.jobs.iter().map(|it| it.job.clone()).collect(),
                     stacks: new.documents().into_iter().filter_map(stack_of).collect(),
                     starts: !new.keeps_stopped,
@@ -65,7 +76,8 @@ impl Operation {
     fn covers(&self, subjects: &Subjects) -> bool {
         // A removed stack must not get new jobs. A one-off command may still run while the stack stops.
         let has_stack = self.stack_key().is_some_and(|stack| subjects.stacks.contains(&stack));
-        has_stack && self.work.is_removal() || subjects.jobs.iter().any(|job| self.has_job(job))
+        let has_lender = self.work != Work::Stop && subjects.lenders.iter().any(|job| self.has_job(job));
+        has_stack && self.work.is_removal() || has_lender || subjects.jobs.iter().any(|job| self.has_job(job))
     }
 }
 

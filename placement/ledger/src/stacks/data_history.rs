@@ -26,6 +26,12 @@ impl ImageUse {
         Some(ImageUse { since_ms, name: name.to_owned(), digest })
     }
 
+    /// The name without its tag and digest.
+    fn repository(&self) -> &str {
+        let name = self.name.split('@').next().unwrap_or_default();
+        name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(repository, _)| repository)
+    }
+
     fn describe(&self) -> String {
         format!("{} ({})", self.name, Pinned(&self.digest).short_digest())
     }
@@ -58,6 +64,27 @@ impl Ledger {
             self.jobs.get(job).filter(|record| record.released_with().is_some() && !record.is_batch())?;
         record.desired_indexes().next()?;
         ImageUse::of(record, now_ms).filter(|_| record.job().is_ok_and(|it| self.is_data_service(job, &it)))
+    }
+
+    /// Returns the volumes that a one-off command opens in place of their service, with another version of its image.
+    fn opened_by_one_off(&self, job: &JobKey, now_ms: u64) -> Option<(VolumeKey, ImageUse)> {
+        let record =
+            self.jobs.get(job).filter(|record| record.stored().is_one_off() && !record.is_ended())?;
+        let key = self.volumes_mounted_by(job, 0);
+        let (image, last) = ImageUse::of(record, now_ms).zip(self.volumes.get(&key)?.images.last())?;
+        // Beside the running service, the command is one of its clients.
+        let is_alone = self.data_image(&key.job, now_ms).is_none();
+        (is_alone && image.repository() == last.repository() && image.digest != last.digest)
+            .then_some((key, image))
+    }
+
+    /// Records the image of a one-off command that is about to run.
+    pub(crate) fn note_one_off_image(&mut self, job: &JobKey, now_ms: u64) {
+        if let Some((key, image)) = self.opened_by_one_off(job, now_ms)
+            && let Some(volumes) = self.volumes.get_mut(&key)
+        {
+            volumes.add_image(image);
+        }
     }
 
     /// Records the images of the jobs that have changed since `before`, if their present versions have been ready.
@@ -154,6 +181,9 @@ impl Ledger {
         let mut after = self.clone();
         after.try_command(now_ms, command.clone())?;
         for (job, _, _) in after.jobs.changes_since(&self.jobs) {
+            if let Some((key, image)) = after.opened_by_one_off(job, now_ms) {
+                self.volumes.get(&key).map_or(Ok(()), |volumes| check(job, &image, volumes, u64::MAX))?;
+            }
             let Some(image) = after.data_image(job, now_ms) else { continue };
             if self.data_image(job, now_ms).is_none_or(|running| running.digest != image.digest) {
                 for key in after.volumes_opened_by(job) {

@@ -212,3 +212,42 @@ fn a_step_that_the_restored_data_has_not_seen_runs_with_the_next_release() {
     assert!(shop.up(with_database("pg:1", "code:1")));
     assert!(!shop.record("migrate").is_ended());
 }
+
+#[test]
+fn the_first_image_of_a_service_is_needed_no_longer_than_the_others() {
+    let mut shop = Shop::running(vec![plain("web", "code:1")]);
+    for image in ["code:2", "code:3"] {
+        shop.up(vec![plain("web", image)]);
+        shop.finish();
+    }
+    let needed: BTreeSet<&str> = shop.record("web").needed_images().map(|(name, _)| name.as_str()).collect();
+    assert_eq!(needed, ["code:2", "code:3"].into());
+}
+
+fn one_off(image: &str) -> Command {
+    let keys = json!({"kind": "batch", "retries": 0, "one_off": true, "task.volumes_of": "db", "task.volumes": [{"name": "db", "path": "/data"}]});
+    Command::Submit(Submissions { jobs: vec![service("run-db", image, keys)], ..Submissions::default() })
+}
+
+#[test]
+fn a_one_off_command_in_place_of_its_service_counts_for_the_history_of_the_data() {
+    let mut shop = Shop::with_data(with_database("pg:1", "code:1"), &["db"]);
+    shop.up(with_database("pg:2", "code:1"));
+    shop.finish();
+    let asks = |shop: &Shop, image| shop.ledger().check_no_downgrade(0, &one_off(image)).is_err();
+    assert!(!asks(&shop, "pg:1"), "the service runs, so this is a client");
+    shop.apply(on_stack(Work::Stop)).unwrap();
+    shop.exit_all();
+    assert!(asks(&shop, "pg:1") && !asks(&shop, "pg:3") && !asks(&shop, "code:1"));
+    shop.apply(one_off("pg:3")).unwrap();
+    let step = ledger::OneOffStep::Claim(model::ids::Activation::default());
+    shop.0.entry(Command::OneOff { uid: shop.record("run-db").uid, step });
+    assert!(shop.asks(with_database("pg:2", "code:1")));
+}
+
+#[test]
+fn a_restore_refuses_a_one_off_command_on_its_volumes() {
+    let mut shop = Shop::two_volumes();
+    shop.apply(restore(&["db"], 0)).unwrap();
+    assert!(shop.rejection(one_off("pg:1")).contains("ann is restoring"));
+}
