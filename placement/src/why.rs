@@ -19,7 +19,7 @@ use std::{
     ops::{Range, RangeInclusive},
 };
 
-use ledger::{JobRecord, UpdateState, stacks::dependencies};
+use ledger::{Command, JobRecord, UpdateState, stacks::dependencies};
 use model::{
     fix::{CellVerb, JobVerb},
     ids::{JobKey, NodeId},
@@ -276,6 +276,11 @@ impl<'a> Case<'a> {
                 // A higher request helps only a task that can get it somewhere.
                 fixes.extend(memory::raise_request(wanted, copy));
             }
+        }
+        // An open operation would refuse the commands.
+        let start = Command::Restart { job: wanted.key.clone(), index: None };
+        if self.cell.ledger.check_no_operation(&start).is_err() {
+            fixes.clear();
         }
         fixes.sort_by_key(|fix| fix.cost);
         let fixes = fixes.into_iter().map(|fix| fix.for_user(asker)).collect();

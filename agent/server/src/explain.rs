@@ -154,7 +154,7 @@ impl ReadHandler for calls::ListProblems {
         let response = gather::read(&cx, self).await?;
         let mut problems = response.decode()?;
         let mut reworded = 0;
-        for problem in &mut problems.items {
+        for problem in problems.items.iter_mut().chain(&mut problems.notes) {
             if reworded < MAX_REWORDED_PROBLEMS
                 && let Some(job) = job_to_reword(problem)
                 && let Some(service) = Box::pin(service_of(&cx, &job, None)).await
