@@ -78,9 +78,20 @@ impl Selection {
         }
         for mut item in all_volumes(gather::read(cx, calls::ListVolumes {}).await?.decode()?)? {
             let key = key_of(&item);
+            let came_from = |job: &JobKey| {
+                item.set_aside_from
+                    .as_ref()
+                    .and_then(|from| from.split_once('/'))
+                    .is_some_and(|(name, _)| name == job.name)
+            };
+            let is_old_copy = key.job.owner == self.owner && self.jobs.iter().any(came_from);
             let is_of_stack =
                 self.stack.as_ref().is_some_and(|stack| item.stack.as_ref() == Some(&stack.name));
             if key.job.owner != self.owner || !is_of_stack && !self.jobs.contains(&key.job) {
+                let note = format!(
+                    "the old data in {key} stays, because it was set aside; `covey volume rm {key}` deletes it"
+                );
+                data.notes.extend(is_old_copy.then_some(note));
                 continue;
             }
             let names = item.volumes.names.clone();
