@@ -159,7 +159,7 @@ class Step1Reading(PageTest):
         # Search finds the job, but the page builds no command from such a name.
         page.keyboard.press("/")
         page.get_by_role("combobox").fill("img")
-        expect(page.get_by_role("option").locator(".mono").first).to_have_text(HOSTILE)
+        expect(page.get_by_role("option").locator(".mono")).to_have_text([HOSTILE])
         self.assertEqual(page.locator("img, [onerror]").count(), 0)
         page.keyboard.press("Escape")
         search(page, "restart web/0")

@@ -11,6 +11,12 @@ import '../css/actions.css';
 
 const TYPING_DELAY_MS = 250;
 
+/** What the dialog shows until the user types other values. */
+interface Suggestion {
+  command?: string;
+  text: string;
+}
+
 const lineOf = (steps: Step[]) => steps.map((step) => covey(...step.words)).join(' && ');
 
 /** The plans of exactly these steps: never those of arguments that the user has changed since. */
@@ -74,7 +80,7 @@ function Heading({ changes: [{ label, subject }, ...others] }: { changes: Change
 
 const initialTexts = (change: Change) => change.form?.fields.map((field) => field.initial) ?? [];
 
-function ChangeDialog({ changes, remark }: { changes: Change[]; remark?: string }) {
+function ChangeDialog({ changes, suggestion }: { changes: Change[]; suggestion?: Suggestion }) {
   const form = changes.length === 1 ? changes[0].form : undefined;
   const [typed, setTyped] = useState<string[]>();
   const texts = typed ?? initialTexts(changes[0]);
@@ -88,7 +94,8 @@ function ChangeDialog({ changes, remark }: { changes: Change[]; remark?: string 
   const { data: plans, error } = usePlans(steps, attempt);
   const obstacle = useObstacle();
   const [isOutdated, setOutdated] = useState(false);
-  const line = lineOf(steps);
+  const suggested = typed === undefined ? suggestion : undefined;
+  const line = suggested?.command ?? lineOf(steps);
 
   async function apply() {
     let hasChanged = applied > 0;
@@ -147,7 +154,7 @@ function ChangeDialog({ changes, remark }: { changes: Change[]; remark?: string 
         ) : (
           !plans && !error && <Placeholder rows={2} />
         )}
-        {remark && typed === undefined && <p class="soft">{sentence(remark)}</p>}
+        {suggested?.text && <p class="soft">{sentence(suggested.text)}</p>}
         {obstacle ? <p class="bad">{obstacle}</p> : <ErrorNote error={error} />}
       </div>
       <code class="equal">{line}</code>
@@ -155,20 +162,20 @@ function ChangeDialog({ changes, remark }: { changes: Change[]; remark?: string 
   );
 }
 
-/** Previews one change or several, and applies them when the user confirms. `remark` is shown in the dialog. */
-export function openChange(change: Change | Change[], remark?: string) {
-  openDialog(<ChangeDialog changes={[change].flat()} remark={remark} />);
+/** Previews one change or several, and applies them when the user confirms. */
+export function openChange(change: Change | Change[], suggestion?: Suggestion) {
+  openDialog(<ChangeDialog changes={[change].flat()} suggestion={suggestion} />);
 }
 
 interface ActionProps {
   change: Change | Change[];
   label?: string;
   kind?: 'main' | 'grave';
-  remark?: string;
+  suggestion?: Suggestion;
 }
 
 /** Opens the dialog of a change. Nothing is shown if the user may not make it. */
-export function ActionButton({ change, label, kind, remark }: ActionProps) {
+export function ActionButton({ change, label, kind, suggestion }: ActionProps) {
   const obstacle = useObstacle();
   const changes = [change].flat();
   if (!changes.every((one) => one.isAllowed)) return null;
@@ -177,7 +184,7 @@ export function ActionButton({ change, label, kind, remark }: ActionProps) {
       kind={kind}
       disabled={obstacle !== null}
       title={obstacle ?? undefined}
-      onClick={() => openChange(changes, remark)}
+      onClick={() => openChange(changes, suggestion)}
     >
       {label ?? (changes.length > 1 ? 'Apply the fix' : changes[0].label)}…
     </Button>

@@ -11,7 +11,7 @@ import { type Lead, leadOf } from './leads';
 
 type Fix = Schema<'Fix'>;
 
-function LeadButton({ lead, isMain, remark }: { lead: Lead; isMain: boolean; remark?: string }) {
+function LeadButton({ lead, isMain, fix }: { lead: Lead; isMain: boolean; fix?: Fix }) {
   const kind = isMain ? 'main' : undefined;
   const opener = (label: string, dialog: ComponentChildren) => (
     <Button kind={kind} onClick={() => openDialog(dialog)}>
@@ -20,7 +20,7 @@ function LeadButton({ lead, isMain, remark }: { lead: Lead; isMain: boolean; rem
   );
   switch (lead.to) {
     case 'change':
-      return <ActionButton change={lead.changes} kind={kind} remark={remark} />;
+      return <ActionButton change={lead.changes} kind={kind} suggestion={fix} />;
     case 'view':
       return (
         <a class={classes('button', kind)} href={lead.href}>
@@ -66,7 +66,7 @@ export function Fixes({ fixes, max, fallbacks, extra }: FixesProps) {
     <div class="remedies">
       {shown.map((fix) => (
         <div key={fix.command + fix.text} class="remedy">
-          {fix.lead && <LeadButton lead={fix.lead} isMain={fix === first} remark={fix.text} />}
+          {fix.lead && <LeadButton lead={fix.lead} isMain={fix === first} fix={fix} />}
           {spare && fix === shown[0] && <LeadButton lead={spare} isMain />}
           <small>{withCode(fix.text)}</small>
           {fix.command && <Command text={fix.command} />}

@@ -31,6 +31,7 @@ export interface Result {
 }
 
 const MAX_RESULTS = 9;
+const JOB_NAME = /^[a-z][a-z0-9.-]*$/;
 
 /** `value` is what follows the name. It fills the form of the change. */
 type Verb =
@@ -164,7 +165,8 @@ function withVerb(verb: string, place: Result, args: string[]): Result[] {
   if (!known) return [{ ...place, ...result }];
   const { target, job } = place;
   const value = args.join(' ');
-  const suits = target && (target.index === undefined || known.of === 'job or task');
+  const suits =
+    target && JOB_NAME.test(target.name) && (target.index === undefined || known.of === 'job or task');
   const change =
     known.of === 'node'
       ? known.change(place.name, value)

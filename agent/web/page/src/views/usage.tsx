@@ -113,12 +113,12 @@ function ApplyButton({ advice }: { advice: Advice }) {
   if (advice.advice === 'not_enough_history') return <span class="faint opt">too little history</span>;
   const limits = newLimits(advice);
   if (limits.length === 0) return null;
-  const remark = 'change the job file too, or the next `covey run` restores its limits';
+  const text = 'change the job file too, or the next `covey run` restores its limits';
   return (
     <ActionButton
       label="Apply"
       change={changes.set({ owner: advice.owner, name: advice.job }, limits)}
-      remark={remark}
+      suggestion={{ text }}
     />
   );
 }
