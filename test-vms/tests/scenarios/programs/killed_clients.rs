@@ -107,10 +107,11 @@ fn a_stack_reaches_the_wanted_state_or_is_untouched_when_its_client_is_killed() 
     load(&cell, &postgres_image());
     let shop = Shop { file: cell.file("compose.yaml", COMPOSE), cell };
     let store = lab::directory(shop.cell.name()).join("store");
+    std::fs::create_dir(&store).unwrap();
     shop.covey(&format!(
         "volume store {} --password-file {}",
         store.display(),
-        shop.cell.file("password", "pw")
+        shop.cell.file("password", "correct horse")
     ));
     shop.up();
     shop.mark("old");
