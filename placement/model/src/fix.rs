@@ -1,7 +1,5 @@
 //! What covey suggests. A fix is made of actions, which the command line prints as quoted commands and the page offers as buttons.
 
-use std::collections::BTreeMap;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -67,9 +65,10 @@ pub enum Action {
         node: String,
         deadline_minutes: u32,
     },
+    /// Each label is `KEY=VALUE`.
     Label {
         node: String,
-        labels: BTreeMap<String, String>,
+        labels: Vec<String>,
     },
     Cell {
         verb: CellVerb,
@@ -223,8 +222,7 @@ impl Action {
                 ("node drain", vec![node.clone(), "--deadline".to_owned(), format!("{deadline_minutes}m")])
             }
             Action::Label { node, labels } => {
-                let pairs = labels.iter().map(|(label, value)| format!("{label}={value}"));
-                ("node label", [node.clone()].into_iter().chain(pairs).collect())
+                ("node label", [node].into_iter().chain(labels).cloned().collect())
             }
             Action::Cell { verb } => return format!("covey {}", verb.words()),
             Action::Shell { words } => return quoted(words),
@@ -353,7 +351,7 @@ mod tests {
 
     #[test]
     fn a_value_from_a_file_stays_one_word_of_the_command() {
-        let labels = BTreeMap::from([("disk".to_owned(), "$(reboot)'".to_owned())]);
+        let labels = vec!["disk=$(reboot)'".to_owned()];
         let set = Action::set(&web(), "task.args", json!(["a b"]), false);
         let fix = Fix::steps(vec![Action::Label { node: "n1".into(), labels }, set], "");
         assert_eq!(

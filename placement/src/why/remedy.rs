@@ -70,7 +70,8 @@ impl Question<'_> {
                 Remedy::Label(node, _) if labels(job, &remedies[..at], *node).is_empty() => {
                     let labels = labels(job, remedies, *node);
                     let name = self.node_name(*node).to_owned();
-                    let action = Action::Label { node: name, labels: labels.iter().cloned().collect() };
+                    let pairs = labels.iter().map(|(label, value)| format!("{label}={value}")).collect();
+                    let action = Action::Label { node: name, labels: pairs };
                     let labels = labels.into_iter().map(|(label, value)| (label, Some(value))).collect();
                     commands.push((Command::Label { node: *node, labels }, action));
                 }

@@ -87,7 +87,7 @@ fn labels_and_memory_are_mended_together() {
             "memory: needs 64 GiB, at most 8 of 8 GiB free on n1 and n2",
             "no node has env=y",
             "no node has role=x",
-            "covey set web task.memory=8GiB && covey node label n1 env=y role=x: if this is true for n1; each task may use 8GiB of \
+            "covey set web task.memory=8GiB && covey node label n1 role=x env=y: if this is true for n1; each task may use 8GiB of \
              memory instead of 64GiB",
             "covey set web 'require=[]' task.memory=8GiB: it no longer requires role=x and env=y; each task may use 8GiB of \
              memory instead of 64GiB",

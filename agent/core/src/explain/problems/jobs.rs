@@ -534,13 +534,13 @@ impl<'a> Job<'a> {
                 Some((NodeVerb::Undrain.on(obstacle.nodes.first()?), "lets the node accept tasks again"))
             }
             Infeasible::NoMatchingNode { constraint, label, .. } => {
-                let value = constraint.strip_prefix(label.as_str())?.strip_prefix('=')?;
+                let is_equality = constraint.strip_prefix(label.as_str())?.starts_with('=');
                 let mut nodes = self.view.nodes.values();
                 let node = nodes.find(|node| {
                     node.status == NodeStatus::Live && !node.draining && node.label(label).is_none()
                 })?;
-                let labels = [(label.clone(), value.to_owned())].into();
-                (!DETECTED_LABELS.contains(&label.as_str())).then(|| {
+                let labels = vec![constraint.clone()];
+                (is_equality && !DETECTED_LABELS.contains(&label.as_str())).then(|| {
                     (Action::Label { node: node.name.clone(), labels }, "if that is true of the node")
                 })
             }

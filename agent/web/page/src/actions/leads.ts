@@ -101,12 +101,10 @@ function leadOfAction(action: Action): Lead | null {
       return mayChange(action.secret.owner) ? { to: 'secret', of: action.secret } : null;
     case 'drain':
       return apply(changes.drain(action.node, action.deadline_minutes));
-    case 'label': {
-      const pairs = Object.entries(action.labels).map(([key, value]) => `${key}=${value}`);
-      return pairs.some((pair) => /\s/.test(pair))
-        ? null
-        : apply(changes.label(action.node, pairs.join(' ')));
-    }
+    case 'label':
+      // The form separates labels with spaces.
+      if (action.labels.some((pair) => /\s/.test(pair))) return null;
+      return apply(changes.label(action.node, action.labels.join(' ')));
     case 'shell':
       return null;
   }
