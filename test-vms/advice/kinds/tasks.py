@@ -151,7 +151,7 @@ def slow_start(cell):
         return job(f"{shell('sleep 5; touch /started; sleep 9999')}\n{check}")
 
     cell.run(with_start("1s"))
-    problem = cell.expect(r"give its check a longer `start`", "why web")
+    problem = cell.expect(r"give its check a longer `start_period`", "why web")
     cell.run(with_start("30s"))
     works(cell, problem)
 

@@ -45,10 +45,10 @@ impl Shop {
         self.cell.run_script("h1", &format!("covey {command}"))
     }
 
-    /// Runs a command, and kills it after a time from 5 ms to a second. Short times are the most frequent.
-    fn kill_during(&self, command: &str, round: usize) {
+    /// Runs a command, and kills it after a time up to `most_seconds`. Short times are the most frequent.
+    fn kill_during(&self, command: &str, most_seconds: f64, round: usize) {
         let seconds =
-            0.005 * 200_f64.powf((round as f64 * 0.618 + f64::from(std::process::id()) * 0.1).fract());
+            most_seconds / 200_f64.powf((round as f64 * 0.618 + f64::from(std::process::id()) * 0.1).fract());
         println!("{command}, killed after {seconds:.3} s");
         self.cell.run_script("h2", &format!("timeout -s KILL {seconds:.3} covey {command} || true"));
         sleep(ARRIVAL_TIME);
@@ -118,16 +118,16 @@ fn a_stack_reaches_the_wanted_state_or_is_untouched_when_its_client_is_killed() 
     shop.covey("volume backup shop");
     let mut outcomes = BTreeSet::new();
     for round in 0..rounds(20) {
-        shop.kill_during("stop shop --wait", round);
+        shop.kill_during("stop shop --wait", 1.0, round);
         outcomes.insert(format!("stop: {:?}", shop.at_rest(&[Some("running"), Some("stopped")])));
         shop.covey("stop shop --wait");
 
-        shop.kill_during("start shop --wait", round);
+        shop.kill_during("start shop --wait", 1.0, round);
         outcomes.insert(format!("start: {:?}", shop.at_rest(&[Some("running"), Some("stopped")])));
         shop.up();
 
         let before = shop.pids();
-        shop.kill_during("restart shop --wait", round);
+        shop.kill_during("restart shop --wait", 1.0, round);
         let kept = shop.cell.wait("all services have restarted, or none", || {
             let now = shop.pids();
             let kept = now.intersection(&before).count();
@@ -139,13 +139,13 @@ fn a_stack_reaches_the_wanted_state_or_is_untouched_when_its_client_is_killed() 
         shop.at_rest(&[Some("running")]);
 
         shop.mark("new");
-        shop.kill_during("volume restore shop --replace", round);
+        shop.kill_during("volume restore shop --replace", 30.0, round);
         shop.at_rest(&[Some("running")]);
         let [database, files] = shop.marks();
         assert_eq!(database, files);
         outcomes.insert(format!("restore: {database}"));
 
-        shop.kill_during("down shop", round);
+        shop.kill_during("down shop", 1.0, round);
         outcomes.insert(format!("down: {:?}", shop.at_rest(&[Some("running"), None])));
         shop.up();
         assert_eq!(shop.marks(), [database, files]);
