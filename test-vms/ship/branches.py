@@ -224,7 +224,7 @@ def previews(world):
     says(world.covey(f"stack show {stack}"), "a preview of the branch feature/login of shop")
     says(world.covey("stack ls"), "PREVIEW OF")
     says(world.covey("image ls --json"), f"{stack}-web")
-    says(world.refused("rm --force shop-covey-follow"), "covey stack unfollow shop")
+    says(world.refused("rm --force shop-covey-follow"), "covey stack unfollow ann/shop")
 
     # Only the idle time is the branch's wish. It would otherwise be ten minutes.
     says(world.covey(f"show job:{stack}-web --json"), r'"min": ?0\b')
