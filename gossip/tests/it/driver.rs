@@ -78,11 +78,16 @@ async fn five_find_each_other_miss_one_and_take_it_back() {
         sees(driver, 3).await;
     }
     println!("its death is known to all after {:.2} s", begun.elapsed().as_secs_f64());
-    let mut heard = false;
-    while let Ok(news) = drivers[0].events.try_recv() {
-        heard |= matches!(news, MembershipEvent::Down(peer) if peer.id == gone && peer.addr == old);
-    }
-    assert!(heard, "the agent is told");
+    // The driver publishes the members before it sends the event.
+    let told = async {
+        loop {
+            let news = drivers[0].events.recv().await.expect("news");
+            if matches!(news, MembershipEvent::Down(peer) if peer.id == gone && peer.addr == old) {
+                return;
+            }
+        }
+    };
+    tokio::time::timeout(TIMEOUT, told).await.expect("the agent is told");
 
     // Restarts on another port, with only the addresses that it knew.
     let begun = Instant::now();
