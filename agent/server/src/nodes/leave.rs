@@ -13,7 +13,7 @@ use model::{
     ids::NodeId,
 };
 use raft::{LedgerHandle, Role};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use wire::peer_request::worker::WorkerRequest;
 
 use super::Nodes;
@@ -24,6 +24,10 @@ use crate::request::{
     limits, on_worker,
     sink::Sink,
 };
+
+/// An agent that has just started needs a moment to find the other nodes.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
+const CONTACT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval at which the remaining tasks are counted.
 const COUNT_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,10 +47,17 @@ pub(crate) async fn leave(
     let me = cx.cell.me();
     let name = cx.identity.identity().name;
     let patience = deadline_ms.map(Duration::from_millis);
-    if cx.cell.peers.is_worker_here()
-        && cx.cell.full_nodes_alive().is_empty()
-        && cx.identity.identity().removed.is_none()
-    {
+    let is_cut_off = || {
+        cx.cell.peers.is_worker_here()
+            && cx.cell.full_nodes_alive().is_empty()
+            && cx.identity.identity().removed.is_none()
+    };
+    let found_full_node = async {
+        while is_cut_off() {
+            sleep(CONTACT_INTERVAL).await;
+        }
+    };
+    if timeout(CONTACT_TIMEOUT, found_full_node).await.is_err() {
         let message = format_args!("{name} cannot leave: it is a worker, and no full node is alive");
         return Err(Refusal::new(ErrorCode::NoQuorum, message, Some(doctor::reconnect_hint(cx.cell))).into());
     }
